@@ -121,8 +121,11 @@ class AuthApi(ABC):
         """Whether the role exists with a permission that `grant` would not give it."""
 
     @abstractmethod
-    def has_role(self, user: str, role: str) -> bool:
-        """Whether the user exists and has the role, even if the role has been deleted."""
+    def probe_for_role(self, user: str, role: str) -> bool:
+        """Whether the user exists and has the role, even if the role has been deleted.
+
+        In v2, this may send an update that is built to fail, and so changes nothing.
+        """
 
     @abstractmethod
     def widened_users(self, role: str, prefix: str) -> list[str]:
@@ -185,6 +188,12 @@ class V2(AuthApi):
         self.is_enabled = self._call("GET", AUTH_ENABLE) == {"enabled": True}
         return True
 
+    def detect_users(self) -> bool:
+        """Return whether the users are served, even if the keys are not, and set `is_enabled`."""
+        response = self._call("GET", AUTH_ENABLE, ignore=(404,))
+        self.is_enabled = response == {"enabled": True}
+        return response is not None
+
     def use_administrator(self, user: str, password: str) -> bool:
         # Even while v2 auth is off, managing it requires credentials if v3 auth is enabled.
         self._login = basic_auth(f"{user}:{password}")
@@ -193,7 +202,20 @@ class V2(AuthApi):
     def _user(self, user: str) -> object:
         # Unlike the user's own route, the list works if one of its roles has been removed.
         users = list_of(self._call("GET", USERS), "users")
-        return next((each for each in users if text_of(each, "user") == user), None)
+        found = next((each for each in users if text_of(each, "user") == user), None)
+        if found is None and user.startswith("_") and "/" not in user:
+            return self._hidden_user(user)
+        return found
+
+    def _hidden_user(self, user: str) -> object:
+        """Read a user that etcd omits from its list, because it is stored as a hidden key."""
+        status, response = self._send("GET", f"{USERS}/{user}", self._login)
+        if status == 200:
+            return response
+        if status != 404:
+            raise self._error(status, response)
+        has_deleted_role = text_of(response, "message").startswith("auth: Role ")
+        return {"user": user} if has_deleted_role else None
 
     def log_in(self, user: str, password: str) -> str | None:
         # v2 has no login, and a wrong password looks like a missing permission. So this reads one
@@ -215,7 +237,7 @@ class V2(AuthApi):
         if status not in (200, 201):
             raise self._error(status, response)
 
-    def _patterns(self, role: str) -> dict[str, tuple[str, ...]]:
+    def _get_or_create_role(self, role: str) -> dict[str, tuple[str, ...]]:
         """Return the role's patterns by kind of access; a missing role is created without any."""
         found = self._call("GET", f"{ROLES}/{role}", ignore=(404,))
         if found is None:
@@ -231,7 +253,7 @@ class V2(AuthApi):
         _, read, write = self._role(role)
         return not {*read, *write}.issubset(_v2_patterns(prefix))
 
-    def has_role(self, user: str, role: str) -> bool:
+    def probe_for_role(self, user: str, role: str) -> bool:
         if found := self._call("GET", f"{USERS}/{user}", ignore=(404,)):
             return role in names_of(found, "role")
         # A user keeps the names of deleted roles, but no read returns all of them. This change
@@ -247,7 +269,7 @@ class V2(AuthApi):
         if all(each in read and each in write for each in _v2_patterns(prefix)):
             return []
         users = names_of(self._call("GET", USERS), "user")
-        return [user for user in users if self.has_role(user, role)]
+        return [user for user in users if self.probe_for_role(user, role)]
 
     def roles_with_access(self, user: str, prefix: str) -> list[str]:
         roles = map(role_of, list_of(self._user(user), "roles"))
@@ -269,7 +291,7 @@ class V2(AuthApi):
 
     def grant(self, user: str, role: str, prefix: str) -> None:
         wanted = _v2_patterns(prefix)
-        held = self._patterns(role)
+        held = self._get_or_create_role(role)
         missing = {kind: [each for each in wanted if each not in held[kind]] for kind in held}
         if any(missing.values()):
             self._call("PUT", f"{ROLES}/{role}", {"role": role, "grant": {"kv": missing}})
@@ -279,7 +301,7 @@ class V2(AuthApi):
 
     def protect(self) -> None:
         # First, because enabling auth would create a missing guest role with full access.
-        held = self._patterns(GUEST)
+        held = self._get_or_create_role(GUEST)
         if any(held.values()):
             self._call("PUT", f"{ROLES}/{GUEST}", {"role": GUEST, "revoke": {"kv": held}})
             lost = (f"{kind} {', '.join(each)}" for kind, each in held.items() if each)
@@ -330,7 +352,7 @@ class V3(AuthApi):
     def set_password(self, user: str, password: str, *, is_new: bool) -> None:
         self._call("user/add" if is_new else "user/changepw", name=user, password=password)
 
-    def _permissions(self, role: str) -> list[object]:
+    def _get_or_create_role(self, role: str) -> list[object]:
         """Return the role's permissions; a missing role is created without any."""
         found = self._call("role/get", "not found", role=role)
         if found is None:
@@ -339,7 +361,7 @@ class V3(AuthApi):
         return list(list_of(found, "perm"))
 
     def _grant_role(self, user: str, role: str) -> None:
-        if not self.has_role(user, role):
+        if not self.probe_for_role(user, role):
             self._call("user/grant", user=user, role=role)
             self._changed(f"granted the role {role} to the user {user}")
 
@@ -354,7 +376,7 @@ class V3(AuthApi):
         wanted = _v3_range(prefix).items()
         return any(text_of(each, field) != value for each in held for field, value in wanted)
 
-    def has_role(self, user: str, role: str) -> bool:
+    def probe_for_role(self, user: str, role: str) -> bool:
         return role in self._roles_of(user)
 
     def widened_users(self, role: str, prefix: str) -> list[str]:
@@ -363,7 +385,7 @@ class V3(AuthApi):
         if found is None or _v3_permission(prefix) in list_of(found, "perm"):
             return []
         users = names_of(self._call("user/list"), "user")
-        return [user for user in users if self.has_role(user, role)]
+        return [user for user in users if self.probe_for_role(user, role)]
 
     def roles_with_access(self, user: str, prefix: str) -> list[str]:
         return [
@@ -382,14 +404,14 @@ class V3(AuthApi):
 
     def grant(self, user: str, role: str, prefix: str) -> None:
         wanted = _v3_permission(prefix)
-        if wanted not in self._permissions(role):
+        if wanted not in self._get_or_create_role(role):
             self._call("role/grant", name=role, perm=wanted)
             self._changed(f"allowed the role {role} to read and write the prefix {prefix}")
         self._grant_role(user, role)
 
     def protect(self) -> None:
         if not self.is_enabled:
-            self._permissions(ROOT)
+            self._get_or_create_role(ROOT)
             self._grant_role(ROOT, ROOT)
             self._call("enable")
             self._changed("enabled auth")

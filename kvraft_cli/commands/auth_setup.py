@@ -25,7 +25,7 @@ from kvraft.lib.cli.errors import (
     require_utf8,
 )
 from kvraft_cli.admin_api import AdminError
-from kvraft_cli.auth_apis import ROOT, AuthApi, served_apis
+from kvraft_cli.auth_apis import ROOT, V2, AuthApi, served_apis
 from kvraft_cli.terminal import read_password
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def grant(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         user, prefix = _parse_user_and_prefix(arguments, "grant")
         if user in ("", ".", "..", ROOT) or "/" in user or ":" in user:
             raise AdminError("the user needs a name without a slash or a colon, other than root")
-        apis = _connect(context, progress)
+        apis = _connect(context, progress, _administrator(context))
         role = _role_for(prefix)
         if wider := _names([api for api in apis if api.exceeds(role, prefix)]):
             raise AdminError(
@@ -113,9 +113,9 @@ def revoke(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     with _operation(context, "revoke access") as progress:
         user, prefix = _parse_user_and_prefix(arguments, "revoke")
         _reject_root(user)
-        apis = _connect(context, progress)
+        apis = _connect(context, progress, _administrator(context))
         role = _role_for(prefix)
-        granted = [api for api in _apis_with_user(apis, user) if api.has_role(user, role)]
+        granted = [api for api in _apis_with_user(apis, user) if api.probe_for_role(user, role)]
         remaining = _anonymous_access(apis, prefix) + [
             f"{api.name}: the role {other} gives {user} access; {_advice(api, user, other)}"
             for api in apis
@@ -125,6 +125,8 @@ def revoke(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         if not granted:
             cause = f"{user} has no grant for {prefix} in {_names(apis, 'or')}"
             advice = "check the spelling, unless it is already revoked"
+            if remaining:
+                advice = f"nothing was revoked, and {user} can still access keys there:"
             raise AdminError("\n".join([f"{cause}; {advice}", *remaining]))
         for api in granted:
             is_wider = api.exceeds(role, prefix)
@@ -160,15 +162,37 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             raise AdminError("expected a user, as in `kvraftctl auth remove web`")
         user = require_utf8(arguments[0], "an argument")
         _reject_root(user)
-        apis = _connect(context, progress)
+        administrator = _administrator(context)
+        apis = _connect(context, progress, administrator)
         # This is read first, because administrators may remove their own user.
         remaining = _anonymous_access(apis, "/")
+        if not any(isinstance(api, V2) for api in apis):
+            # With --enable-v2=false, v2 administrators still take backups and change the members.
+            v2 = V2(context.api, progress)
+            if _has_leftover_user(context, v2, administrator, user):
+                apis = [v2, *apis]
         for api in _apis_with_user(apis, user):
             api.remove(user)
     progress(f"User {user} no longer exists in {_names(apis, 'or')}")
     for line in remaining:
         context.warn(line)
     return SUCCESS
+
+
+def _has_leftover_user(context: Context, v2: V2, administrator: tuple[str, str], user: str) -> bool:
+    """Whether the user exists in v2, whose keys are not served; warn if that is unknown."""
+    try:
+        if not v2.detect_users():
+            return False
+        _log_in([v2], *administrator)
+        return v2.has_user(user)
+    except RequestError as error:
+        context.warn(
+            f"{user} may remain in v2, whose administrators can still take backups and change the "
+            f"members ({error.text}); run `kvraftctl user remove {shlex.quote(user)}` "
+            "as a v2 administrator"
+        )
+        return False
 
 
 def _reject_root(user: str) -> None:
@@ -253,11 +277,18 @@ def _ask(context: Context, user: str, *, confirm: bool) -> str:
     return password
 
 
-def _connect(context: Context, progress: _Progress) -> list[AuthApi]:
-    """Return the served APIs, logged in as the user of the global options."""
-    administrator, _, password = (context.credentials() or "").partition(":")
+def _administrator(context: Context) -> tuple[str, str]:
+    """Return the user and the password of the global options."""
+    user, _, password = (context.credentials() or "").partition(":")
+    return user, password
+
+
+def _connect(
+    context: Context, progress: _Progress, administrator: tuple[str, str]
+) -> list[AuthApi]:
+    """Return the served APIs, logged in as the administrator."""
     apis = served_apis(context.anonymous_api(), progress, context.warn)
-    _log_in(apis, administrator, password)
+    _log_in(apis, *administrator)
     return apis
 
 

@@ -11,10 +11,12 @@ from http.client import HTTPConnection
 
 import pytest
 
+from jepsen_like.cluster.members import ETCD, Cluster, wait_until
 from kvraft.embedded.sync import SyncNode
 from kvraft.lib.cli.errors import DeadlineExceeded
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.http.message import basic_auth
+from kvraft.server.api.client_port import ClientPort
 from kvraft_cli import main
 from kvraft_cli.session import Session
 from tests.cli.conftest import Ran, Stream, kvraftctl
@@ -265,9 +267,16 @@ def test_grant_gives_one_prefix_in_both_apis_and_a_second_run_changes_nothing(pr
     ):
         assert protected.v2(method, target, "web:s") == status, target
     assert protected.writable("/app/a/b", "web:s") == {"v2", "v3"}
-    assert protected.writable("/apple", "web:s") == protected.writable("/app0", "web:s") == set()
     again = protected.ctl(*ROOT, "auth", "grant", "web", "/app/", typed=b"s\n")
     assert again == Ran(0, f"Password for web: \n{done}", "")
+
+
+def test_grant_covers_no_sibling_that_begins_with_the_same_name(granted):
+    # These sort before and after `/app/`, so they test both ends of the v3 range.
+    for key in ("/app-secrets", "/app-secrets/k", "/app.", "/app0", "/apple"):
+        assert granted.writable(key, "web:s") == set(), key
+        assert granted.v2("GET", key, "web:s") == 401, key
+    assert granted.writable("/app/k", "web:s") == BOTH
 
 
 def test_grant_keeps_the_password_of_an_existing_user(protected):
@@ -278,6 +287,14 @@ def test_grant_keeps_the_password_of_an_existing_user(protected):
     assert protected.writable("/b/k", "web:s") == set()
     assert protected.ctl(*grant, "/b").code == 0
     assert protected.writable("/b/k", "web:s") == {"v2", "v3"}
+
+
+def test_grant_with_an_empty_password_serves_a_v3_user_without_one(protected):
+    protected.prepare_v3("user/add", name="web", options={"no_password": True})
+    protected.prepare("user add web:s")
+    ran = protected.ctl(*ROOT, "auth", "grant", "web", "/app")
+    assert (ran.code, "v3: granted the role rw:app to the user web" in ran.out) == (0, True)
+    assert protected.writable("/app/k", "web:s") == {"v2"}
 
 
 def test_grant_keeps_similar_prefixes_apart(protected):
@@ -422,6 +439,92 @@ def test_remove_affects_one_user_even_if_it_has_a_deleted_role(granted):
     )
     assert granted.writable("/app/k", "web:s") == set()
     assert granted.writable("/app/k", "shop:s") == BOTH
+
+
+@pytest.mark.parametrize("line", ["auth revoke web /app", "auth remove web"])
+@pytest.mark.parametrize("api", ["v2", "v3"])
+def test_a_withdrawal_also_covers_an_api_without_auth(server, api, line):
+    getattr(server, f"enable_{api}")()
+    server.prepare("auth grant web /app", "auth grant shop /app")
+    server.root(line)
+    server.prepare("auth setup")
+    assert server.writable("/app/k", "web:s") == set()
+    assert server.writable("/app/k", "shop:s") == BOTH
+
+
+@pytest.fixture
+def without_v2(start, monkeypatch):
+    """A member with `--enable-v2=false` and v3 auth, on which ann is a v3 user."""
+    monkeypatch.setattr(ClientPort, "__init__", disabling_v2(ClientPort.__init__))
+    server = start(enable_v3=True)
+    server.prepare("auth setup", "auth grant ann /app")
+    assert server.v2("GET", "/") == 404
+    return server
+
+
+def disabling_v2(init):
+    return lambda *arguments, **options: init(*arguments, **options | {"disable_v2": True})
+
+
+def add_v2_administrator(server):
+    server.enable_v2()
+    server.prepare("user add ann:s", "user grant ann --roles root")
+    assert is_v2_administrator(server)
+
+
+def is_v2_administrator(server):
+    return server.send("GET", "/v2/auth/users", basic_auth("ann:s"))[0] == 200
+
+
+@pytest.mark.parametrize("is_in_v3", [False, True])
+def test_remove_deletes_a_v2_administrator_while_v2_is_disabled(without_v2, is_in_v3):
+    add_v2_administrator(without_v2)
+    if not is_in_v3:
+        without_v2.prepare_v3("user/delete", name="ann")
+    ran = without_v2.root("auth remove ann")
+    assert (ran.code, ran.err) == (0, "")
+    assert not is_v2_administrator(without_v2)
+    assert without_v2.writable("/app/k", "ann:s") == set()
+
+
+def test_remove_warns_if_the_disabled_v2_rejects_the_administrator(without_v2):
+    add_v2_administrator(without_v2)
+    without_v2.prepare("user passwd root")
+    ran = without_v2.root("auth remove ann")
+    assert (ran.code, ran.out.splitlines()[-1]) == (0, "User ann no longer exists in v3")
+    assert ran.err.startswith("warning: ann may remain in v2,")
+    (advice,) = re.findall("`kvraftctl (.*?)`", ran.err)
+    assert without_v2.ctl("-u", "root:s", *advice.split()).code == 0
+    assert not is_v2_administrator(without_v2)
+
+
+def test_remove_does_not_mention_a_disabled_v2_that_lacks_the_user(without_v2):
+    out = "v3: removed the user ann\nUser ann no longer exists in v3\n"
+    assert without_v2.root("auth remove ann") == Ran(0, out, "")
+
+
+@pytest.mark.realetcd
+def test_commands_find_a_v2_user_that_etcd_does_not_list(tmp_path):
+    with Cluster(ETCD, 1, tmp_path) as cluster:
+        server = Server(cluster.start().members[0].client_url)
+        wait_until("auth is served", lambda: server.send("GET", "/v2/auth/enable")[0] == 200)
+        server.prepare("auth setup", "auth grant _svc /a", "auth grant _svc /b")
+        server.prepare("auth revoke _svc /a")
+        assert server.writable("/a/k", "_svc:s") == set()
+        assert server.writable("/b/k", "_svc:s") == BOTH
+        server.prepare("auth grant _old /c", "role remove rw:c")
+        for user in ("_svc", "_old"):
+            assert f"v2: removed the user {user}" in server.root(f"auth remove {user}").out
+            assert "there is no user" in server.root(f"auth remove {user}").err
+        assert server.writable("/b/k", "_svc:s") == set()
+
+
+def test_revoke_suggests_an_earlier_run_only_if_no_access_remains(granted):
+    for prefix, remains in (("/app/sub", True), ("/other", False)):
+        ran = granted.root(f"auth revoke web {prefix}")
+        assert ran.code == 1
+        assert ("can still access" in ran.err) is remains
+        assert ("already revoked" in ran.err) is not remains
 
 
 @pytest.mark.parametrize("line", ["auth revoke web /app", "auth remove web"])
