@@ -1,11 +1,14 @@
 """Every route rejects an anonymous caller and a user of another prefix, unless it is listed here.
 
+A third caller may read all keys but write none. No request of these callers may change a key.
+
 The routes come from the servers' own tables. If a new route validates a request before it
 authorizes it, add a valid request to `workloads.py`.
 """
 
 import contextlib
-from base64 import b64encode
+import json
+from base64 import b64decode, b64encode
 from collections import defaultdict
 
 import pytest
@@ -35,9 +38,15 @@ OPEN_TO_EVERYBODY = {
     "v3": "Authenticate AuthStatus Check Downgrade",
 }
 OPEN_TO_ANY_USER = {"http": "", "v3": "Alarm LeaseGrant MemberList Status ui/leases ui/locks"}
+OPEN_TO_READERS = {
+    "http": "/ui/names/ /v2/keys /v2/keys/",
+    "v3": "Leader LeaseLeases LeaseTimeToLive Observe Range Txn Watch ui/names",
+}
 
 GATEWAYS = [prefix.decode() for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX)]
 WEB_UI_GATEWAY = V3_READ_ONLY_PREFIX.decode()
+# The server creates and deletes these keys of `use_v3_leases` in the background.
+ABANDONED_WAITERS = b"lock/2", b"election/2"
 V3_DENIALS = (
     errors.USER_EMPTY.message,
     errors.PERMISSION_DENIED.message,
@@ -63,10 +72,14 @@ def client(request, cluster):
 class Audit(Session):
     """Sends each of root's requests as the other callers first, while the request is valid."""
 
-    def __init__(self, root, user_authorization):
+    def __init__(self, root, user_authorization, reader_authorization):
         super().__init__(root.client)
         self.credentials = root.credentials
-        self.callers = {"anonymous": (), "user": (("authorization", user_authorization),)}
+        self.callers = {
+            "anonymous": (),
+            "user": (("authorization", user_authorization),),
+            "reader": (("authorization", reader_authorization),),
+        }
         # By caller and route: whether each request was denied.
         self.denials = {caller: defaultdict(list) for caller in self.callers}
 
@@ -74,29 +87,54 @@ class Audit(Session):
         headers = tuple(each for each in request.headers if each not in self.credentials)
         return self.client.fetch(request._replace(headers=headers + self.callers[caller]))
 
+    @contextlib.contextmanager
+    def unchanged_keys(self, route):
+        before = self.read_state()
+        yield
+        assert self.read_state() == before, f"{route} changed a key"
+
     def assert_only_listed_routes_are_open(self, api):
-        anonymous, user = (
+        anonymous, user, reader = (
             {route for route, denials in routes.items() if not (denials and all(denials))}
             for routes in self.denials.values()
         )
         assert anonymous == set(OPEN_TO_EVERYBODY[api].split())
         assert user - anonymous == set(OPEN_TO_ANY_USER[api].split())
+        assert reader - user == set(OPEN_TO_READERS[api].split())
 
 
 # --- v2 and the web UI -----------------------------------------------------------------------
+
+
+def add_v2_user(root, name, patterns):
+    """Create a user with a role of its own, and return its Authorization header."""
+    role = {"role": name, "permissions": {"kv": patterns}}
+    assert root.http("PUT", f"/v2/auth/roles/{name}", role).is_success
+    user = {"user": name, "password": "p", "roles": [name]}
+    assert root.http("PUT", f"/v2/auth/users/{name}", user).is_success
+    return "Basic " + b64encode(f"{name}:p".encode()).decode()
 
 
 class HttpAudit(Audit):
     def __init__(self, root, routes):
         # The permission for `/top` does not include its subtree.
         patterns = dict.fromkeys(("read", "write"), ("/app", "/app/*", "/top"))
-        root.http("PUT", "/v2/auth/roles/app", {"role": "app", "permissions": {"kv": patterns}})
-        root.http("PUT", "/v2/auth/users/app", {"user": "app", "password": "p", "roles": ["app"]})
-        super().__init__(root, "Basic " + b64encode(b"app:p").decode())
+        user = add_v2_user(root, "app", patterns)
+        super().__init__(root, user, add_v2_user(root, "reader", {"read": ["*"]}))
         self.routes = routes
 
+    def read_state(self):
+        """Return the store's counters of writes. Unlike the index, they ignore expired keys."""
+        # The quorum read makes an observer catch up.
+        catch_up = Request("GET", "/v2/keys/top?quorum=true", b"", self.credentials)
+        assert self.client.fetch(catch_up).is_success
+        stats = json.loads(self.client.fetch(Request("GET", "/v2/stats/store")).body)
+        writes = "sets create update delete compareAndSwap compareAndDelete".split()
+        return {write: stats[f"{write}Success"] for write in writes}
+
     def send(self, request):
-        self.probe(request)
+        with self.unchanged_keys(request.target):
+            self.probe(request)
         return super().send(request)
 
     def probe(self, request):
@@ -127,27 +165,40 @@ def test_http_routes_deny_by_default(cluster, client):
         for query in ("", "&quorum=true", "&wait=true&waitIndex=1"):
             audit.http("GET", f"/v2/keys/top?recursive=true{query}")
         audit.http("GET", "/ui/names/top/")
-        audit.probe(Request("DELETE", "/v2/keys/top?recursive=true", protocol=audit.protocol))
+        with audit.unchanged_keys("a recursive DELETE"):
+            audit.probe(Request("DELETE", "/v2/keys/top?recursive=true", protocol=audit.protocol))
         for path in audit.routes:
-            for method in ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"):
-                audit.probe(Request(method, path, b"", JSON, audit.protocol))
+            with audit.unchanged_keys(path):
+                for method in ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"):
+                    audit.probe(Request(method, path, b"", JSON, audit.protocol))
     audit.assert_only_listed_routes_are_open("http")
 
 
 # --- v3 --------------------------------------------------------------------------------------
 
 
+def add_v3_user(root, name, *permissions):
+    """Create a user with a role of its own, and return its token."""
+    root.query("RoleAdd", messages.RoleAddRequest(name))
+    for each in permissions:
+        root.query("RoleGrantPermission", messages.GrantRequest(name, mvcc.Permission(*each)))
+    root.query("UserAdd", messages.UserAddRequest(name, "p"))
+    root.query("UserGrantRole", messages.GrantRoleRequest(name, name))
+    return root.query("Authenticate", messages.AuthenticateRequest(name, "p"))["token"]
+
+
 class V3Audit(Audit):
     """The user may read and write `app/`, and only write the keys from there up to `b`."""
 
     def __init__(self, root):
-        root.query("RoleAdd", messages.RoleAddRequest("app"))
-        for each in ((mvcc.READWRITE, b"app/", b"app0"), (mvcc.WRITE, b"app0", b"b")):
-            root.query("RoleGrantPermission", messages.GrantRequest("app", mvcc.Permission(*each)))
-        root.query("UserAdd", messages.UserAddRequest("app", "p"))
-        root.query("UserGrantRole", messages.GrantRoleRequest("app", "app"))
-        login = root.query("Authenticate", messages.AuthenticateRequest("app", "p"))
-        super().__init__(root, login["token"])
+        permissions = (mvcc.READWRITE, b"app/", b"app0"), (mvcc.WRITE, b"app0", b"b")
+        user = add_v3_user(root, "app", *permissions)
+        super().__init__(root, user, add_v3_user(root, "reader", (mvcc.READ, b"\0", b"\0")))
+
+    def read_state(self):
+        """Return all keys with their revisions and leases."""
+        records = self.query("Range", mvcc.RangeRequest(b"\0", b"\0", keys_only=True))["kvs"]
+        return [each for each in records if b64decode(each["key"]) not in ABANDONED_WAITERS]
 
     def call(self, name, message=workloads.EMPTY):
         self.probe(name, self.spellings(name, message))
@@ -160,8 +211,9 @@ class V3Audit(Audit):
         return [self.v3_request(name, message, GRPC), *aliases]
 
     def probe(self, name, requests):
-        for caller, denials in self.denials.items():
-            denials[name] += [self.is_denied(caller, request) for request in requests]
+        with self.unchanged_keys(name):
+            for caller, denials in self.denials.items():
+                denials[name] += [self.is_denied(caller, request) for request in requests]
 
     def is_denied(self, caller, request):
         response = self.fetch_as(caller, request)
@@ -181,6 +233,11 @@ def test_v3_methods_deny_by_default(v3_audit):
     audit = v3_audit
     audit.call("Range", mvcc.RangeRequest(b"data/key"))
     workloads.use_v3_keys(audit)
+    for write in (
+        mvcc.RequestOp(request_put=mvcc.PutRequest(b"data/other")),
+        mvcc.RequestOp(request_delete_range=mvcc.DeleteRangeRequest(b"data/key")),
+    ):
+        audit.probe("Txn", audit.spellings("Txn", mvcc.TxnRequest([], [write])))
     workloads.use_v3_leases(audit)
     workloads.use_v3_administration(audit)
     for name, route in V3_ROUTES.items():
