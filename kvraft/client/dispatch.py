@@ -10,6 +10,10 @@ For example, 1,000 writes start at once with a timeout of 5 s, and the first of 
     1.8 s   it responds; each response restarts the timeout of the writes that still wait
     5.0 s   the 256 raise OutcomeUnknown, and later calls try the first endpoint last
 
+A read with `idle_timeout_s` may outlast its deadline while data arrives. Otherwise the clients that
+share a slow link would all start over together, and none would finish. But only one endpoint's link
+may be bad, so such a read abandons its first slow response if it has another endpoint to try.
+
 Invariant: once a change may have reached a server, nothing more is sent for that call, unless its
 caller has allowed that with `hedging`.
 """
@@ -33,6 +37,7 @@ from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse, Disposition, classify
 from kvraft.lib import system
 from kvraft.lib.http.lanes import TICK_S, Lanes
+from kvraft.lib.http.message import BodyTimeout
 
 # By default, a call tries all endpoints up to this many times, to outlast a brief failure.
 ROUNDS: Final = 3
@@ -106,6 +111,7 @@ class _Call:
         self.request = request
         self.deadline_s = deadline_s
         self.failures: list[tuple[str, str]] = []
+        self.has_left_slow_response = False
         hedged = _HEDGING.get()
         # A task that a callback starts inherits the variable, but has promised nothing.
         self.hedged = hedged if hedged and hedged.task is asyncio.current_task() else None
@@ -179,6 +185,9 @@ class Dispatcher:
             for tried, url in enumerate(urls):
                 response = await self._attempt(url, call, len(urls) - tried)
                 if response is None:
+                    if call.has_left_slow_response and number == 0:
+                        # Keep time to return to the slow endpoint, in case no other one works.
+                        call.deadline_s = self._now_s() + self._timeouts.timeout_s
                     continue
                 if is_acceptable is None or is_acceptable(response):
                     self.endpoints.succeeded(url)
@@ -251,7 +260,7 @@ class Dispatcher:
             if has_turn and limit_s > 0 and not (avoids_hang and self.endpoints.is_hung(url)):
                 if sending is not None:
                     sending.set_result(None)
-                response = await self._send(url, call, limit_s)
+                response = await self._send(url, call, limit_s, untried)
             else:
                 call.failures.append((url, "no response to earlier requests"))
         finally:
@@ -288,9 +297,14 @@ class Dispatcher:
                 hedged.timeout.reschedule(ends_s + extra_s)
         return has_turn
 
-    async def _send(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
+    async def _send(
+        self, url: str, call: _Call, limit_s: float, untried: int
+    ) -> ApiResponse | None:
         """Send the request, and record what the outcome shows about the endpoint."""
         request, began_s = call.request, self._now_s()
+        leaves_if_slow = request.idle_timeout_s and untried > 1 and not call.has_left_slow_response
+        if leaves_if_slow:
+            request = request._replace(idle_timeout_s=None)
         hangs_at_s = began_s + min(HANG_S, 0.9 * limit_s)  # a timer may fire slightly early
         try:
             response = await self.http.send(url, request, limit_s)
@@ -301,6 +315,8 @@ class Dispatcher:
                 self._report_hang(url)
             raise
         except AttemptFailed as failed:
+            if leaves_if_slow and isinstance(failed.__cause__, BodyTimeout):
+                call.has_left_slow_response = True
             if not failed.sent:
                 hangs_at_s = min(hangs_at_s, began_s + 0.9 * self._timeouts.connect_timeout_s)
             self._report_failure(url, hangs_at_s)

@@ -154,6 +154,10 @@ class ReadTimeout(ConnectionLost):
     """The server did not respond in time."""
 
 
+class BodyTimeout(ReadTimeout):
+    """The response has begun, but did not end in time."""
+
+
 class ResponseParser:
     """Parses one response, and after `begin` the next one.
 

@@ -20,6 +20,7 @@ from kvraft.lib.http.client_connection import Connection, ResponseHandler
 from kvraft.lib.http.lanes import Lanes
 from kvraft.lib.http.message import (
     MAX_ERROR_BODY_BYTES,
+    BodyTimeout,
     ConnectError,
     ConnectionLost,
     Headers,
@@ -125,6 +126,8 @@ class Pool:
                         handler.on_progress = partial(self._restart, timeout, idle_timeout_s)
                     return await handler.future
         except TimeoutError as error:
+            if handler.status:
+                raise BodyTimeout("timeout") from error
             raise _timeout_error(handler) from error
         finally:
             if not handler.finished:
@@ -340,7 +343,7 @@ class BufferingHandler:
         "_pieces",
         "_receive",
         "_size",
-        "_status",
+        "status",
         "future",
         "finished",
         "on_progress",
@@ -356,7 +359,7 @@ class BufferingHandler:
         self.on_progress: Callable[[], None] | None = None
         self._max_bytes = max_bytes
         self._receive = receive
-        self._status = 0
+        self.status = 0
         self._headers = b""
         self._pieces: list[bytes] = []
         self._size = 0
@@ -364,7 +367,7 @@ class BufferingHandler:
     def on_headers(
         self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
-        self._status = int(status[:3])
+        self.status = int(status[:3])
         self._headers = headers
         self.on_body(body, complete)
 
@@ -374,7 +377,7 @@ class BufferingHandler:
             return
         if self.on_progress is not None:
             self.on_progress()
-        successful = self._status < 300
+        successful = self.status < 300
         if successful and self._receive is not None:
             try:
                 self._receive(data)
@@ -389,7 +392,7 @@ class BufferingHandler:
             self.future.set_exception(ConnectionLost(text))
         elif complete or (not successful and self._size > MAX_ERROR_BODY_BYTES):
             self.future.set_result(
-                Response(self._status, Headers(self._headers), b"".join(self._pieces))
+                Response(self.status, Headers(self._headers), b"".join(self._pieces))
             )
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
