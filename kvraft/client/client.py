@@ -34,7 +34,7 @@ from kvraft.client.model import MemberRecord, Result
 from kvraft.client.refresher import finish
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
-from kvraft.client.watcher import OutageLogger, Watch, parse_result
+from kvraft.client.watcher import OutageLogger, Watch
 from kvraft.lib.net.tls import ReloadingContext, TlsError, client_context, default_context
 
 if TYPE_CHECKING:
@@ -309,10 +309,11 @@ class Client(KeyMethods):
     # --- calls --------------------------------------------------------------------------
 
     async def _perform(self, request: Request) -> Result:
+        http = self._open().http
         response = await self._call(request)
         with parsing(response, request.changes):
             try:
-                return await parse_result(response)
+                return await http.parse_result(response)
             except KeyNotFound as error:
                 if self._not_found_hint:
                     error.args = (f"{error}; {self._not_found_hint}",)

@@ -7,6 +7,7 @@ and other endpoints.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache, partial
@@ -14,8 +15,9 @@ from typing import Final, TypeVar
 from urllib.parse import quote
 
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
+from kvraft.client.model import Result
 from kvraft.client.requests import Request
-from kvraft.client.responses import ApiResponse
+from kvraft.client.responses import ApiResponse, result_of
 from kvraft.lib import system
 from kvraft.lib.http.lanes import Lanes
 from kvraft.lib.http.message import (
@@ -48,6 +50,8 @@ MAX_ORIGINS: Final = 64
 # The first DNS lookup of a name gets this long, before the call's timeout starts. That is enough to
 # get past one dead name server.
 LOOKUP_TIMEOUT_S: Final = 10
+# A response of this size takes 1 ms to parse. `parse_result` uses a thread for larger responses.
+PARSE_INLINE_BYTES: Final = 64 << 10
 
 _SEE_OTHER: Final = 303
 _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
@@ -88,6 +92,9 @@ class Http:
         self._resolves = dial is None
         self._resolved: set[str] = set()
         self._closed = False
+        # The loop's default thread pool will not do, because the application may keep it full.
+        self._parsers: concurrent.futures.Executor | None = None
+        self._parsing: set[asyncio.Future[Result]] = set()
         self._now_s = asyncio.get_running_loop().time
         self._pool = Pool(
             tls if callable(tls) else lambda: tls or default_context(),
@@ -103,6 +110,9 @@ class Http:
     async def close(self) -> None:
         """Close all connections; requests in flight fail, and so do those that are queued."""
         self._closed = True
+        if self._parsers is not None:
+            # Idle threads end at once, but waiting for a busy one would block the loop.
+            self._parsers.shutdown(wait=not self._parsing)
         await self._pool.close()
 
     async def resolve(self, endpoints: Sequence[str]) -> None:
@@ -149,6 +159,21 @@ class Http:
         """
         begin = partial(self._pool.open, timeout_s=timeout_s)
         return await self._send_with_redirects(endpoint, request, begin)
+
+    async def parse_result(self, response: ApiResponse) -> Result:
+        """Call `result_of`; in a thread for a large body, so as not to block the loop."""
+        if len(response.body) <= PARSE_INLINE_BYTES or self._closed:
+            return result_of(response)
+        try:
+            if self._parsers is None:
+                self._parsers = concurrent.futures.ThreadPoolExecutor(thread_name_prefix="parser")
+            future = asyncio.get_running_loop().run_in_executor(self._parsers, result_of, response)
+        except RuntimeError:
+            # Python shuts its thread pools down once the main thread has ended.
+            return result_of(response)
+        self._parsing.add(future)
+        future.add_done_callback(self._parsing.discard)
+        return await asyncio.shield(future)
 
     async def _send_with_redirects(
         self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_ResponseT]]

@@ -16,6 +16,7 @@ from kvraft.client.codec import FORM, JSON, KEYS, NEW_ONLY
 
 STREAM_HEADER: Final = "X-Kvraft-Stream"
 COMPLETE: Final = "complete"
+REPLAY_HEADER: Final = "X-Kvraft-Replay-Index"
 
 Receiver = Callable[[bytes], None]
 Value = str | bytes
@@ -40,6 +41,7 @@ class Request(NamedTuple):
     Reads wait only behind reads of the same `lane`, and writes only behind such writes. So local
     reads succeed while quorum reads hang, and a burst of writes delays no lock.
     With `idle_timeout_s`, a response that has begun has no deadline, but may pause only that long.
+    The dispatcher first gives another endpoint a chance to be faster.
     """
 
     method: str
@@ -153,15 +155,14 @@ def head(key: str) -> Request:
 def wait(key: str, *, recursive: bool, from_index: int, stream: bool = False) -> Request:
     """Wait for the first event at `from_index` or later; as a stream, for all of them.
 
-    A server whose streams omit no event echoes the header in its response.
+    `STREAM_HEADER` asks for `REPLAY_HEADER`. A server also echoes it if its stream omits no event.
     """
     query = {"wait": "true", "waitIndex": _format_index("from_index", from_index)}
     if recursive:
         query["recursive"] = "true"
     if stream:
         query["stream"] = "true"
-    headers = ((STREAM_HEADER, COMPLETE),) if stream else ()
-    return Request("GET", key_target(key, query), headers=headers)
+    return Request("GET", key_target(key, query), headers=((STREAM_HEADER, COMPLETE),))
 
 
 def put(

@@ -7,16 +7,18 @@ do not reach back far enough, the watch reads the current state and yields a Res
 **Indices.** `_seen_index` is the index up to which everything has been yielded; an event at or
 below it is a duplicate, and is dropped. `_resume_index` is where the next request starts. It runs
 ahead of `_seen_index` while a watch is idle, so that 1000 changes to other keys do not push it out
-of the history. It advances when a poll has been idle for `POLL_IDLE_S` after its headers: an event
-from the history is returned at once or not at all, so there was none up to the index in those
-headers. That index is the responding member's own, so a lagging member does no harm.
+of the history. It advances to the index in a poll's headers once all past events have arrived. That
+index is the responding member's own, so a lagging member does no harm.
+
+**Past events.** A member names the last one in `REPLAY_HEADER`, because silence may also be a
+stalled connection. etcd and older members do not. There, `POLL_IDLE_S` of silence between events
+has to count as the end of the past events; otherwise every idle watch would leave the history.
 
 **Idle polls.** A poll from an index that a member has not reached blocks. So does a poll of a
 server that restarted with an empty store, is partitioned, or is paused. So the member of an idle
 poll periodically gets a linearizable read of the index. If that fails, another member is tried.
 
-**Slow reads.** A read of the state times out only if nothing arrives. With a deadline, the clients
-that share a slow link would all start over together, and none would finish.
+**Slow reads.** A read of the state may outlast its timeout while data arrives; see `dispatch`.
 
 **Lost history.** A new cluster ID, or a linearizable index below `_resume_index`, shows that the
 store has been replaced. A store that keeps its ID and passes that index while the watch is
@@ -37,7 +39,6 @@ import errno
 import logging
 import os
 import random
-import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Self, TypeVar
 
@@ -56,7 +57,7 @@ from kvraft.client.errors import (
     reject_fork,
 )
 from kvraft.client.http import AttemptFailed, error_text
-from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
+from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.responses import (
     ApiResponse,
     Disposition,
@@ -70,8 +71,6 @@ from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, MAX_RESPONSE_BYTES, Co
 from kvraft.lib.http.pool import Stream
 from kvraft.lib.system.loops import wait_until_done
 
-# A response of this size takes 1 ms to parse. `parse_result` uses a thread for larger responses.
-PARSE_INLINE_BYTES: Final = 64 << 10
 # After its first failure, a watch pauses for up to this long, then tries the other endpoints
 # without a pause. In later rounds it pauses after every failure, and the pause doubles per round.
 WATCH_PAUSE_MIN_S: Final = 0.05
@@ -88,9 +87,8 @@ POLL_HEADER_TIMEOUT_S: Final = 5
 # The timeout for the response headers of a stream. kvraft sends them at once, so after a timeout
 # the watch falls back to polls.
 STREAM_HEADER_TIMEOUT_S: Final = 2
-# A server sends matching past events at once. So if a poll receives nothing for this long after its
-# headers, the watch has missed no event up to the index in those headers.
-# This is also the shortest interval between regular checks of an idle watch.
+# A poll counts as idle after this long without data. This is also the shortest interval between
+# regular checks of an idle watch.
 POLL_IDLE_S: Final = 5
 # The longest interval between the reads by which an idle watch checks that its endpoint works, and
 # how far the store's index has advanced.
@@ -198,6 +196,7 @@ class _Poll:
     def __init__(self, stream: Stream, url: str, now_s: float) -> None:
         self.url = url
         self.index = responses.header_number(stream.headers, INDEX_HEADER)
+        self._replay_index = responses.header_number(stream.headers, requests.REPLAY_HEADER)
         self.cluster_id = stream.headers.get(CLUSTER_HEADER, "")
         self.is_stream = stream.headers.get(requests.STREAM_HEADER) == requests.COMPLETE
         self.opened_s = self.last_data_s = now_s
@@ -233,6 +232,10 @@ class _Poll:
     def is_idle(self) -> bool:
         """Whether there is nothing to read, not even the end of the response."""
         return self._stream.is_idle
+
+    def owes_events(self, seen_index: int) -> bool:
+        """Whether an event has been announced or has begun, but has not fully arrived."""
+        return seen_index < self._replay_index or bool(self._buffer)
 
     def close(self) -> None:
         self._stream.close()
@@ -482,7 +485,7 @@ class Watch:
         cluster_id = response.headers.get(CLUSTER_HEADER, "")
         try:
             with parsing(response):
-                result = await parse_result(response)
+                result = await dispatcher.http.parse_result(response)
         except _NOT_FOUND as error:
             return None, error.index, cluster_id
         return result.node, result.etcd_index, cluster_id
@@ -533,9 +536,11 @@ class Watch:
 
     async def _raise_for_status(self, url: str, stream: Stream) -> None:
         """Raise the error of a poll that was not accepted."""
+        body = b""
         try:
             async with asyncio.timeout(POLL_HEADER_TIMEOUT_S):
-                body = (await stream.read())[:MAX_ERROR_BODY_BYTES]
+                while len(body) < MAX_ERROR_BODY_BYTES and (piece := await stream.read()):
+                    body += piece[: MAX_ERROR_BODY_BYTES - len(body)]
         finally:
             stream.close()
         disposition, text = classify(stream.status, body)
@@ -585,7 +590,7 @@ class Watch:
         """Advance the next check if the poll is at this endpoint, where another request hung."""
         poll = self._poll
         if poll is not None and poll.url == url:
-            # Not before the poll has been idle for long enough to show that the history is empty.
+            # A server without `REPLAY_HEADER` must still get this long to send its past events.
             poll.idle_check_at_s = poll.last_data_s + POLL_IDLE_S
             if poll.idle_timer is not None and not poll.idle_timer.expired():
                 poll.idle_timer.reschedule(poll.idle_check_at_s)
@@ -597,7 +602,12 @@ class Watch:
         if self._resync_reason or not poll.is_idle():
             return
         self._report_success()
-        self._resume_index = max(self._resume_index, poll.index)
+        if poll.has_events and not poll.is_stream:
+            # Only the end of this response is missing. Further past events need the next poll.
+            self._close_poll()
+            return
+        if not poll.owes_events(self._seen_index):
+            self._resume_index = max(self._resume_index, poll.index)
         behind = index - self._resume_index
         self._idle_interval_s = idle_check_interval_s(self._idle_interval_s, behind)
         poll.idle_check_at_s = asyncio.get_running_loop().time() + self._idle_interval_s
@@ -654,20 +664,6 @@ def limit_initial_read(watch: _W) -> _W:
     if isinstance(watch, Watch):
         watch._limits_initial_read = True
     return watch
-
-
-async def parse_result(response: ApiResponse) -> Result:
-    """Call `responses.result_of`; in a thread for a large body, so as not to block the loop."""
-    # Python shuts its thread pools down once the main thread has ended. On 3.12 even the attempt
-    # would make the caller's `asyncio.run` fail, because closing the pool needs a new thread.
-    if len(response.body) > PARSE_INLINE_BYTES and threading.main_thread().is_alive():
-        try:
-            future = asyncio.get_running_loop().run_in_executor(None, responses.result_of, response)
-        except RuntimeError:
-            pass  # the main thread is just ending
-        else:
-            return await future
-    return responses.result_of(response)
 
 
 def idle_check_interval_s(last_s: float, behind: int) -> float:

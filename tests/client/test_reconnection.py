@@ -2,7 +2,9 @@
 
 import asyncio
 import gc
+import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import pytest_asyncio
@@ -11,14 +13,17 @@ from kvraft import Client, Node
 from kvraft.client import watcher
 from kvraft.client.client import allow_slow_reads
 from kvraft.client.errors import MappingTimeout, ReadFailed
+from kvraft.lib.http.client_connection import SMALL_RESPONSE_BYTES
 from tests.client.conftest import InOrder
-from tests.support.loops import until
+from tests.support.loops import TIMEOUT_S, until
 from tests.support.relay import Relay
 from tests.support.scripted import RESULT, Scripted, http_response, sends
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 RESPONSE = http_response(200, RESULT, X_Etcd_Index=7)
+# The client sees no part of a smaller response until it is complete.
+STALLED_RESPONSE = http_response(200, b" " * 2 * SMALL_RESPONSE_BYTES)[:SMALL_RESPONSE_BYTES]
 
 
 @pytest_asyncio.fixture
@@ -120,15 +125,36 @@ async def test_response_that_keeps_arriving_times_out_only_for_calls():
         assert sum("/keys/a" in seen.target for seen in server.seen) == 2
 
 
-@pytest.mark.parametrize("sent", [b"", RESPONSE[:-5]], ids=["nothing", "a part"])
+@pytest.mark.parametrize("sent", [b"", STALLED_RESPONSE], ids=["nothing", "a part"])
 async def test_read_of_the_state_leaves_a_hung_endpoint(sent):
+    """A deadline ends the first stalled response, and the idle timeout ends the second."""
     async with (
-        Scripted(sends(sent)) as hung,
+        Scripted(sends(sent)) as first,
+        Scripted(sends(sent)) as second,
         Scripted() as healthy,
-        Client([hung.url, healthy.url], rng=InOrder(), timeout_s=1) as client,
+        Client([first.url, second.url, healthy.url], rng=InOrder(), timeout_s=1) as client,
+        asyncio.timeout(TIMEOUT_S),
     ):
         state = await anext(watcher.resync_on_reconnect(client.watch("/a", initial=True)))
-        assert (state.node.value, bool(hung.seen)) == ("1", True)
+        assert (state.node.value, bool(first.seen), bool(second.seen)) == ("1", True, True)
+
+
+async def test_large_read_does_not_need_the_default_thread_pool(node):
+    value = "x" * 100_000
+    await node.set("/large/a", f'"{value}"')
+    loop, finished = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    job = loop.run_in_executor(None, finished.wait)
+    threads = set(threading.enumerate())
+    try:
+        async with Client(node.client_url) as client, asyncio.timeout(TIMEOUT_S):
+            assert value in (await client.get("/large/a")).value
+            async with client.mapping("/large") as mapping:
+                assert mapping["a"] == value
+        assert set(threading.enumerate()) <= threads
+    finally:
+        finished.set()
+        await job
 
 
 async def test_quiet_watch_keeps_no_task_that_has_stopped_waiting(relay):

@@ -86,8 +86,10 @@ CLOSE_COST_US: Final = 100
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-# With these headers the body may follow later.
-_DEFERRED_BODY_HEADERS: Final = frozenset((b"expect", b"transfer-encoding"))
+# With this header, a watch asks which events its response is certain to contain.
+_STREAM_HEADER: Final = b"x-kvraft-stream"
+# These headers always need the parser. With the first two, the body may follow later.
+_UNCACHED_HEADERS: Final = frozenset((b"expect", b"transfer-encoding", _STREAM_HEADER))
 _FORWARDED_METHODS: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the fast path
 _SLASH: Final = ord("/")
 _GET_PREFIX: Final = b"GET "
@@ -99,14 +101,12 @@ _MAX_PLAIN_PATH_BYTES: Final = 256
 # members. That log assumes that any other GET outside /v2/keys involves only this member.
 _QUORUM_PROBES: Final = (b"/health", b"/readyz", b"/readyz/linearizable_read")
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
-# end when they cannot continue (etcd-2.3.8.md, section 15).
-COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
-
-
-def wants_complete_stream(fields: list[tuple[bytes, bytes]]) -> bool:
-    """Whether a client requests `COMPLETE_STREAM`, and not via a proxy, which may buffer events."""
-    names = {name.lower() for name, _ in fields}
-    return b"x-kvraft-stream" in names and b"x-forwarded-for" not in names
+# end when they cannot continue (etcd-2.3.8.md, section 15). The second header keeps nginx from
+# holding events back, because nginx with HTTP/1.1 looks like a direct client.
+COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\nX-Accel-Buffering: no\r\n"
+# The index of the last past event in a watch's response, or 0. Without it, a client could not tell
+# a quiet key from a stalled connection.
+REPLAY_INDEX: Final = b"X-Kvraft-Replay-Index: %d\r\n"
 
 
 class ForwardingConnection(HttpConnection):
@@ -270,7 +270,7 @@ class MemberConnection(ForwardingConnection):
             return
         if self._forward is not None and (body_bytes or not self.client_port.serves_reads):
             return
-        if any(name.lower() in _DEFERRED_BODY_HEADERS for name, _ in self._fields):
+        if any(name.lower() in _UNCACHED_HEADERS for name, _ in self._fields):
             return
         lines = [b"%b: %b\r\n" % field for field in self._fields]
         head = b" HTTP/1.1\r\n%b\r\n" % b"".join(lines)
@@ -305,8 +305,10 @@ class MemberConnection(ForwardingConnection):
                 return True
 
             params = cached_get_params(query)
-            # A streaming watch depends on the request's headers, which the fast path does not keep.
+            # Some watches depend on the request's headers, which the fast path does not keep.
             if params is None or params.stream:
+                return False
+            if params.wait and any(name.lower() == _STREAM_HEADER for name, _ in self._fields):
                 return False
             if params.quorum and self._forward is not None:
                 return False
@@ -514,11 +516,7 @@ class MemberConnection(ForwardingConnection):
         if self._stage is GONE:
             stream.abandon()
             return
-        headers = self.client_port.success_headers(index)
-        if watcher.stream and wants_complete_stream(self.fields):
-            headers += COMPLETE_STREAM
-        elif watcher.stream:
-            headers += web_ui_stream_headers(self.field(b"referer"))
+        headers = self.client_port.success_headers(index) + self._watch_headers(watcher)
         # Free the request, because the next event may be days away.
         self._forget_request()
         self._write_stream_headers(200, headers)
@@ -527,6 +525,15 @@ class MemberConnection(ForwardingConnection):
         if (self._input_ended or self.port.draining) and self._is_streaming(stream):
             # The client half-closed, or the port began to drain, while this request was queued.
             stream.shut_down()
+
+    def _watch_headers(self, watcher: Watcher) -> bytes:
+        """Return the headers that only our own clients request. No event has been sent yet."""
+        if self.field(_STREAM_HEADER) is None:
+            return web_ui_stream_headers(self.field(b"referer")) if watcher.stream else b""
+        headers = REPLAY_INDEX % (watcher.events[-1].index if watcher.events else 0)
+        # A proxy may buffer events. By default, nginx adds no header, but it uses HTTP/1.0.
+        is_proxied = self._http10 or self.field(b"x-forwarded-for") is not None
+        return headers + COMPLETE_STREAM if watcher.stream and not is_proxied else headers
 
     def _is_streaming(self, stream: Stream) -> bool:
         """A method, since compiled code assumes that no call has changed the attribute."""

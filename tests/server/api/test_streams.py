@@ -68,6 +68,28 @@ def test_stream_complete_header_is_sent_only_on_request(wire):
         head = wire.client().round_trip(get(path, *headers))
         assert head.startswith(b"HTTP/1.1 200 OK")
         assert (b"\r\nX-Kvraft-Stream: complete\r\n" in head) is expected
+        assert (b"\r\nX-Accel-Buffering: no\r\n" in head) is expected
+    head = wire.client().round_trip(get(STREAM, opt_in).replace(b"HTTP/1.1", b"HTTP/1.0"))
+    assert head.startswith(b"HTTP/1.0 200 OK")
+    assert opt_in not in head
+
+
+def test_last_replayed_index_is_sent_only_on_request(wire, client):
+    opt_in = b"X-Kvraft-Stream: complete"
+    for path in (b"/a", b"/a", b"/b"):
+        write(wire, b"1", path)
+    # These reads must not put the header into the cache of the fast path.
+    for _ in range(2):
+        client.request(get(KEY, opt_in))
+    for target, index in (
+        (STREAM + b"&waitIndex=4", 5),
+        (STREAM + b"&waitIndex=6", 0),
+        (KEY + b"?wait=true&waitIndex=4", 4),
+        (KEY + b"?wait=true&waitIndex=6", 0),
+    ):
+        head = wire.client().round_trip(get(target, opt_in))
+        assert b"\r\nX-Kvraft-Replay-Index: %d\r\n" % index in head
+        assert b"X-Kvraft" not in wire.client().round_trip(get(target))
 
 
 def test_overflowed_stream_delivers_queued_events_and_ends_cleanly(wire, client):
