@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -201,7 +202,7 @@ class Mirror:
         """Wait until the source has been unchanged for `seconds`, and nothing is pending."""
         while self.failed is None:
             left = self._last_event_s + seconds - self._clock()
-            if left <= 0 and not self._writer.pending:
+            if left <= 0 and not self._writer.pending and not await self._has_missed_changes():
                 return
             await asyncio.sleep(max(0.05, min(left, 0.5)))
         raise self.failed
@@ -314,6 +315,18 @@ class Mirror:
         root.index = item.index
         self._add_steps(root.model.replace_with(newer, TTL_TOLERANCE_S))
 
+    async def _has_missed_changes(self) -> bool:
+        """Ask the source, because a silent watch may only have a stalled connection."""
+        last_event_s = self._last_event_s
+        # If the source is unreachable, `settle` reports that.
+        with suppress(ClientError):
+            async with self._read_lock:
+                index = await self.source_index()
+                for root in self._roots:
+                    if root.index != index:
+                        await self._reread(root)
+        return self._last_event_s != last_event_s
+
     async def _reread(self, root: _Root) -> None:
         """Reload the model from the source, and replay the events that arrived during the read.
 
@@ -336,7 +349,9 @@ class Mirror:
                 if event.index > index:
                     newer.apply(event, arrived)
                     root.index = event.index
-            self._add_steps(root.model.replace_with(newer, NEVER))
+            if steps := root.model.replace_with(newer, NEVER):
+                self._last_event_s = self._clock()
+                self._add_steps(steps)
             root.read_index = index
         finally:
             root.journal = None

@@ -106,6 +106,20 @@ async def test_copy_preserves_ttls_and_empty_directories(pair):
     assert pair.mirror.status.ttl_updates == 0
 
 
+async def test_silent_watch_does_not_make_the_source_idle(pair):
+    watch = pair.source.watch
+    pair.source.watch = lambda _, **options: watch("/silent", **options)
+    pair.configure(check_s=1e6)
+    async with pair.live():
+        await pair.pass_time(1000)
+        await pair.source.set("/a", "1")
+        idle = asyncio.create_task(pair.mirror.wait_idle(1000))
+        await pair.until_same()
+        assert not idle.done()
+        await pair.pass_time(1000)
+        await idle
+
+
 async def test_resumed_copy_writes_only_missing_keys(pair):
     for number in range(20):
         await pair.source.set(f"/k/{number}", "v")
