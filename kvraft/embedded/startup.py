@@ -189,6 +189,9 @@ class NodeStarter:
         self.has_placeholder = False
         """Whether the last start found a single member that was created without a peer URL."""
         self.memory = MemoryFiles() if settings.in_memory else None
+        # `Cluster` gives its nodes a placeholder, also if they will use sockets.
+        name, members = settings.server.name, settings.server.initial_cluster
+        self._is_in_cluster = memory_peer_url(name) in members.get(name, ())
         for line in settings.server.lines:
             _log.log(line.level, "%s", in_keywords(line.text))
 
@@ -380,7 +383,10 @@ class NodeStarter:
         make_queue: MakeQueue = ThreadQueue if self.memory is None else InlineQueue
         config = member_config(server, certificates)
         return config._replace(
-            replica=config.replica._replace(election_ticks=self.settings.election_ticks),
+            replica=config.replica._replace(
+                election_ticks=self.settings.election_ticks,
+                writes_marks=network is None and not self._is_in_cluster,
+            ),
             make_queue=make_queue,
             make_log_queue=make_queue,
             network=network,

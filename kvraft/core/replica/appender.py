@@ -1,8 +1,9 @@
 """Appends to a leader's log: every client write, and the entries that the leader adds itself.
 
 Its own entries stamp log time, by which v2 keys expire; expire v3 leases; create the v3 key space;
-and evict events from the v2 history. Each takes effect on all members at the same index, so only
-the leader decides. A round of v3 entries or of evictions waits until the previous one is applied.
+evict events from the v2 history; and write marks (`store/marks.py`). Each takes effect on all
+members at the same index, so only the leader decides. A round of v3 entries or of evictions waits
+until the previous one is applied.
 
 A stamp is an entry with `Op.SYNC`. That is etcd's name for it, and has nothing to do with the disk.
 
@@ -19,9 +20,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol
 
 from kvraft.core.raft.core import RaftCore, Role
+from kvraft.core.raft.entry import EntryKind
 from kvraft.core.raft.errors import ProposalRefused
 from kvraft.core.replica import limits, quota
 from kvraft.core.replica.v3_activation import V3Activation
+from kvraft.core.store.marks import Marks, mark_record, marks_after
 from kvraft.core.store.request import Request, encode_request
 
 if TYPE_CHECKING:
@@ -50,7 +53,9 @@ class AppenderView(Protocol):
     renewals: Renewals
     last_leader: int
     leader_since_ns: int
+    needs_mark: bool
 
+    def marks(self) -> Marks: ...
     def members_without_v3(self) -> list[int]: ...
     def v2_quota_bytes(self) -> int: ...
 
@@ -93,8 +98,13 @@ class Appender:
         replica = self._replica
         wall_ns = replica.clock.wall_ns()
         stamp = self._due_stamp(wall_ns, timed)
+        mark_index = 0
         if stamp is not None:
             payloads = [encode_request(0, stamp), *payloads]
+            # The mark precedes the term's writes, so that it is as close to a fork as possible.
+            if replica.needs_mark and self._stamp_term != self._core.term and self._core.progress:
+                mark_index = self._core.log.last + 2
+                payloads.insert(1, self._mark(mark_index))
         elif not payloads:
             return True
         try:
@@ -102,6 +112,7 @@ class Appender:
         except ProposalRefused:
             return False
         if stamp is not None:
+            assert mark_index in (0, first + 1), "a mark has another index than its entry"
             self._stamp_term, self._stamp_wall_ns = self._core.term, wall_ns
         replica.auth_changes.appended(first, payloads)
         return True
@@ -139,6 +150,15 @@ class Appender:
             is_due = self._expire_leases(has_leases=bool(replica.store.v3.leases.by_id))
         if is_due:
             self._v3_round_index = core.log.last
+
+    def _mark(self, index: int) -> bytes:
+        """Encode the mark for that entry; its sequence number counts the unapplied marks too."""
+        log, known = self._core.log, self._replica.marks()
+        assert log.first <= known.log_index + 1, "an evicted entry may have an unknown mark"
+        unapplied = log.entries[known.log_index + 1 - log.first :]
+        payloads = [entry.data for entry in unapplied if entry.kind == EntryKind.NORMAL]
+        nonce = self._core.rng.randrange(0, 1 << 60)
+        return encode_request(0, mark_record(marks_after(known, payloads, index - 1), nonce))
 
     def _activate_v3(self) -> bool:
         replica = self._replica

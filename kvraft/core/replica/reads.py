@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
+from kvraft.core.raft.quorum import majority
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import MemberInfo, Unavailable
 from kvraft.core.replica.proposals import BatchDelay
@@ -139,7 +140,7 @@ class ReadSource(Protocol):
 class Readiness:
     """Decides when a member that has just started may serve clients.
 
-    Once ready, it stays so, except while `is_loading` or `is_in_wrong_cluster`.
+    Once ready, it stays so, except while `is_loading`, `is_in_wrong_cluster` or `is_isolated`.
     """
 
     def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
@@ -161,15 +162,34 @@ class Readiness:
         # while a pending disk write kept this member behind the majority. See `is_cut_off`.
         self._stalled_ticks = 0
         self._foreign_peers: set[int] = set()
+        self._diverged_peers: set[int] = set()
 
-    def record_handshake(self, peer: int, *, is_same_cluster: bool) -> None:
-        """Record which cluster responded at a peer's address."""
+    def record_handshake(
+        self, peer: int, *, is_same_cluster: bool, has_diverged: bool = False
+    ) -> None:
+        """Record which cluster responded at a peer's address, and whether its history differs."""
         if is_same_cluster:
             self._foreign_peers.discard(peer)
         else:
             self._foreign_peers.add(peer)
-        if self.is_in_wrong_cluster():
+        if has_diverged:
+            self._diverged_peers.add(peer)
+        else:
+            self._diverged_peers.discard(peer)
+        if self.is_in_wrong_cluster() or self.is_isolated():
             self._auth_is_current = False
+
+    def is_isolated(self) -> bool:
+        """True if peers have another history, and this member has no quorum without them.
+
+        A member that has had a quorum since its start keeps serving while one remains possible.
+        """
+        diverged = self._diverged_peers
+        if len(diverged) == 0:
+            return False
+        voters = self._replica.core.membership.voters
+        remaining = sum(voter not in diverged for voter in voters)
+        return not self._caught_up or remaining < majority(len(voters))
 
     def is_in_wrong_cluster(self) -> bool:
         """True if this member never had a leader, and a peer belongs to another cluster.
@@ -211,7 +231,7 @@ class Readiness:
         catches up first. If no leader appears, reads are authorized by the records it has. Writes
         are checked again by the leader that appends them. No client is served before this.
         """
-        if not self._auth_is_current:
+        if not self._auth_is_current and not self.is_isolated():
             self._auth_is_current = self.accepting() and (
                 (self._caught_up and not self._expects_promotion())
                 or self._may_serve_without_leader()

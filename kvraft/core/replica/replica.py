@@ -75,6 +75,7 @@ from kvraft.core.replica.snapshots import Snapshots
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
 from kvraft.core.store.limits import WATCH_BURST
 from kvraft.core.store.machine import Applied
+from kvraft.core.store.marks import Marks, read_marks
 from kvraft.core.store.request import (
     Op,
     Request,
@@ -147,6 +148,8 @@ class ReplicaSettings(NamedTuple):
     # the member is embedded in an application.
     memory_limit_bytes: int = 0
     max_behind_s: int = 0  # see `staleness.py`; 0: no limit
+    # `writes_marks` is False in a cluster within one process, whose members share their disk.
+    writes_marks: bool = False
 
 
 class Replica:
@@ -233,6 +236,10 @@ class Replica:
         # `_published` is False while the replica must propose its name and URLs: after a start,
         # and again after that proposal has failed.
         self._published = not settings.publishes
+        # Until this start is published, each term that this member leads begins with a mark.
+        self.needs_mark = settings.writes_marks and settings.publishes
+        # These are the marks at the recovered commit index, which the store may not show yet.
+        self.recovered_marks: Marks | None = None
         self.last_leader = 0  # the leader at the last leader change
         self.leader_since_ns = 0  # when that leader appeared
         if self.is_removed(member_id):
@@ -516,6 +523,14 @@ class Replica:
         """True if all entries that were committed after `index` are stamps that expired nothing."""
         first, last = self._empty_stamps
         return first <= index + 1 and last == self.core.commit
+
+    def marks(self) -> Marks:
+        """Return the marks by which peers recognize this member's history."""
+        # Unlike `applied_index`, the core's index is never ahead of the store.
+        applied, recovered = self.core.applied, self.recovered_marks
+        if recovered is not None and applied < recovered.log_index:
+            return recovered
+        return read_marks(applied, self.store.get_record)
 
     def take_work(self) -> Work | None:
         """Return the pending work; None if there is none."""
@@ -909,6 +924,8 @@ class Replica:
 
     def _on_publish_done(self, outcome: object) -> None:
         self._published = not isinstance(outcome, Unavailable)
+        if self._published:
+            self.needs_mark = False
 
     def _timeout_outcome(self, created_ns: int, definite: bool) -> Unavailable:
         core = self.core

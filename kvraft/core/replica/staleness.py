@@ -28,6 +28,11 @@ WRONG_CLUSTER: Final = (
     "cluster ID mismatch: a peer belongs to another cluster. Either member may have the only copy "
     "of the data, so compare both data directories with kvraft verify (see docs/troubleshooting.md)"
 )
+HISTORY_MISMATCH: Final = (
+    "history mismatch: members have committed different entries, probably because some started "
+    "without their disks or on older disk images. Either side may have the only copy of the data, "
+    "so delete nothing; check the disks of all members (see docs/troubleshooting.md)"
+)
 STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
 
 
@@ -65,6 +70,8 @@ class Staleness:
         core = self._replica.core
         if self._replica.readiness.is_in_wrong_cluster():
             return WRONG_CLUSTER
+        if self._replica.readiness.is_isolated():
+            return HISTORY_MISMATCH
         # Without another leader, no member is known to be better than this one.
         if self._is_out_of_space() and core.leader and core.leader != core.member_id:
             return OUT_OF_SPACE

@@ -62,6 +62,7 @@ from kvraft.core.storage.wal import (
     segment_names,
     unpack,
 )
+from kvraft.core.store.marks import may_be_mark
 from kvraft.errors import Corrupt, DiskFailed, ForeignData
 from kvraft.lib.files import BROKEN_SUFFIX, Files, unreadable_error
 
@@ -89,6 +90,7 @@ class Evicted(NamedTuple):
 
     log: RaftLog  # has their terms and sizes
     configs: list[Entry]  # the membership changes among them
+    marks: list[Entry]  # those that may write a mark
 
 
 class LogTail(list[Entry]):
@@ -204,10 +206,11 @@ class _Replay:
         if self.evicted is None:
             if self.base > index or (snapshot is not None and not self.contains(snapshot)):
                 return  # inconsistent, which `_replay` reports
-            self.evicted = Evicted(RaftLog(index, term, []), [])
-        log, configs = self.evicted
+            self.evicted = Evicted(RaftLog(index, term, []), [], [])
+        log, configs, marks = self.evicted
         batch = self.entries[log.last - self.base : last - self.base]
         configs += [entry for entry in batch if entry.kind == EntryKind.CONFIG]
+        marks += [entry for entry in batch if may_be_mark(entry.data)]
         log.append_durable(batch)
         log.evict(last)
         self.remove(last)

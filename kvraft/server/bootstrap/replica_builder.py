@@ -29,6 +29,7 @@ from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.core.replica.reads import FIRST_TERM
 from kvraft.core.replica.replica import Replica, ReplicaSettings
 from kvraft.core.storage import Identity
+from kvraft.core.store.marks import Marks, marks_after
 from kvraft.core.store.store import Store
 from kvraft.lib.versions import CLUSTER_VERSION
 
@@ -118,6 +119,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         max_retained_bytes=settings.memory.retained_bytes or settings.total_quota_bytes,
         memory_limit_bytes=settings.memory.total_bytes,
         max_behind_s=settings.member_max_behind_s,
+        writes_marks=True,
     )
 
 
@@ -172,4 +174,17 @@ def build_replica(
         applied=snapshot.index if snapshot is not None else 0,
         evicted=None if recovered.evicted is None else recovered.evicted.log,
     )
-    return Replica(settings, core, store, clock, incarnation, machine, log_clock)
+    replica = Replica(settings, core, store, clock, incarnation, machine, log_clock)
+    replica.recovered_marks = _committed_marks(replica.marks(), recovered, core.commit)
+    return replica
+
+
+def _committed_marks(in_snapshot: Marks, recovered: Recovered, commit: int) -> Marks:
+    """Return the marks at `commit`, because peers connect before the log is replayed."""
+    evicted = [] if recovered.evicted is None else recovered.evicted.marks
+    payloads = (
+        entry.data
+        for entry in (*evicted, *recovered.entries)
+        if entry.index <= commit and entry.kind == EntryKind.NORMAL
+    )
+    return marks_after(in_snapshot, payloads, commit)

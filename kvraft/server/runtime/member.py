@@ -29,8 +29,9 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.replica import DISK_FULL
-from kvraft.core.replica.staleness import STALLED
+from kvraft.core.replica.staleness import HISTORY_MISMATCH, STALLED
 from kvraft.core.storage import Identity
+from kvraft.core.store.marks import contradict
 from kvraft.core.store.store import Store
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.go.json_encoding import go_json
@@ -189,6 +190,7 @@ class Member:
             on_refused=self._on_peer_refused,
             context=None if self._tls is None else self._tls.client_context,
             election_ms=settings.election_ticks * settings.tick_ms,
+            own_marks=self._replica.marks,
         )
         self._clock_probe = ClockProbe(hub, self.metrics, self._other_members)
         return hub
@@ -206,7 +208,7 @@ class Member:
         """Serve peers at these sockets. Raises OSError."""
         loop = asyncio.get_running_loop()
         factory = peer_protocol_factory(
-            self, frame_from_wire, self._peer_connections, self._hub.probe
+            self, frame_from_wire, self._peer_connections, self._hub.probe, self._replica.marks
         )
         for url, sockets in bound.items():
             context = None if self._tls is None else self._tls.listener(url)
@@ -587,11 +589,14 @@ class Member:
         except Downgrade as error:
             self._on_fatal(error)
             return
-        rejected_members = self._replica.removals.rejected
+        # This also runs after a mark is applied, because any server record replaces `members`.
+        rejected_members, marks = self._replica.removals.rejected, self._replica.marks()
         for connection in list(self._peer_connections):
-            if connection.sender in rejected_members:
-                # The removed member reconnects, and the handshake then reports its removal.
+            if connection.sender in rejected_members or contradict(marks, connection.sender_marks):
+                # The sender reconnects, and the handshake then reports the reason.
                 connection.abort()
+        if isinstance(self._hub, PeerHub):
+            self._hub.compare_marks()
         if self._network is not None:
             self._network.notify_removed(self.member_id, rejected_members)
         if self._replica.removals.own_removal_ns is not None:
@@ -613,8 +618,11 @@ class Member:
             self._driver.wake()
 
     def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
-        if connected or CLUSTER_MISMATCH in reason:
-            self._replica.readiness.record_handshake(member, is_same_cluster=connected)
+        is_foreign, has_diverged = CLUSTER_MISMATCH in reason, HISTORY_MISMATCH in reason
+        if connected or is_foreign or has_diverged:
+            self._replica.readiness.record_handshake(
+                member, is_same_cluster=not is_foreign, has_diverged=has_diverged
+            )
             self._driver.wake()
         if connected:
             _peer_log.info("the connection with %s became active", format_id(member))

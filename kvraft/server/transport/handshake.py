@@ -4,6 +4,9 @@ The request names the cluster, the sender and the recipient. The response is 101
 follow, or an error status with the reason as text. So a member detects another cluster, or another
 member at an old address, before any frame is read. The request also has the sender's peer URLs,
 which the recipient needs to reply and may not have yet.
+
+The request and the 101 response have their sender's marks, by which both ends detect another
+history (`core/store/marks.py`). Releases before 0.13.0 neither send nor read them.
 """
 
 from __future__ import annotations
@@ -13,6 +16,8 @@ from asyncio import StreamReader
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import httptools
+
+from kvraft.core.store.marks import Marks, decode_marks, encode_marks
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,6 +38,7 @@ VERIFY_HEADER: Final = "X-Raft-Verify"
 _match_pair: Final = re.compile(rb"(\d{1,20})-(\d{1,20})").fullmatch
 _WHOLE_FRAMES_HEADER: Final = b"X-Raft-Frames"
 """In a 101 response: this member reads all fields. The first release does not send it."""
+_MARKS_HEADER: Final = b"X-Raft-Marks"
 # What a server responds if a proxy has removed the upgrade, or a proxy that forbids it.
 _NOT_UPGRADED_STATUSES: Final = (200, 400, 403, 404, 405, 426, 501)
 _UPGRADE_ADVICE: Final = (
@@ -43,12 +49,13 @@ _UPGRADE_ADVICE: Final = (
 
 
 class Hello(NamedTuple):
-    """The IDs in a handshake, and the sender's peer URLs, which are not validated."""
+    """The IDs in a handshake, and the sender's marks and peer URLs; the URLs are not validated."""
 
     cluster_id: int
     sender: int
     to: int
     peer_urls: tuple[str, ...] = ()
+    marks: Marks | None = None
 
 
 class HandshakeError(Exception):
@@ -77,7 +84,14 @@ def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
     urls = ",".join(hello.peer_urls)
     if urls.isascii() and urls.isprintable() and urls:
         lines.append(f"X-PeerURLs: {urls}")
-    return "\r\n".join([*lines, "", ""]).encode("ascii")
+    return with_marks("\r\n".join([*lines, "", ""]).encode("ascii"), hello.marks)
+
+
+def with_marks(head: bytes, marks: Marks | None) -> bytes:
+    """Add the sender's marks to the head of a request or a response."""
+    if marks is None:
+        return head
+    return b"%b%b: %b\r\n\r\n" % (head.removesuffix(b"\r\n"), _MARKS_HEADER, encode_marks(marks))
 
 
 def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
@@ -90,7 +104,8 @@ def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
     except (KeyError, ValueError):
         return None
     urls = headers.get(b"x-peerurls", b"").decode("latin-1").split(",", _MAX_URLS)[:_MAX_URLS]
-    return Hello(numbers[0], numbers[1], numbers[2], tuple(url for url in urls if url))
+    marks = decode_marks(headers.get(_MARKS_HEADER.lower(), b""))
+    return Hello(numbers[0], numbers[1], numbers[2], tuple(url for url in urls if url), marks)
 
 
 def pair_from_headers(headers: dict[bytes, bytes], name: str) -> tuple[int, int] | None:
@@ -125,10 +140,13 @@ class _Response:
         self.body = b""
         self.complete = False
         self.reads_whole_frames = False
+        self.marks: Marks | None = None
 
-    def on_header(self, name: bytes, _value: bytes) -> None:
+    def on_header(self, name: bytes, value: bytes) -> None:
         if name.lower() == _WHOLE_FRAMES_HEADER.lower():
             self.reads_whole_frames = True
+        elif name.lower() == _MARKS_HEADER.lower():
+            self.marks = decode_marks(value)
 
     def on_body(self, body: bytes) -> None:
         self.body += body[:1000]
@@ -149,6 +167,10 @@ class HandshakeParser:
     @property
     def reads_whole_frames(self) -> bool:
         return self._response.reads_whole_frames
+
+    @property
+    def marks(self) -> Marks | None:
+        return self._response.marks
 
     def feed(self, data: bytes) -> bytes | None:
         """Return the bytes after a 101 response; None while incomplete. Raises HandshakeError."""

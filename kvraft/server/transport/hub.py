@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import urlsplit
 
+from kvraft.core.store.marks import Marks
 from kvraft.server.transport.handshake import Hello
 from kvraft.server.transport.peer import Peer
 from kvraft.server.transport.snapshot import send_snapshot
@@ -66,12 +67,14 @@ class PeerHub:
         on_refused: Callable[[int], None] = lambda _: None,
         context: ContextSource | None = None,
         election_ms: int = 0,
+        own_marks: Callable[[], Marks | None] = lambda: None,
     ) -> None:
         """`context`: makes the TLS context of each new connection to an https URL.
 
         `election_ms`: see `peer.dial_timeout_s`.
         """
         self._election_ms = election_ms
+        self._own_marks = own_marks
         self.context = context
         self._cluster_id = cluster_id
         self._member_id = member_id
@@ -120,6 +123,7 @@ class PeerHub:
             election_ms=self._election_ms,
             on_removed=self._on_removed,
             on_refused=self._on_refused,
+            own_marks=self._own_marks,
         )
 
     def _on_peer_state(self, member_id: int, connected: bool, reason: str) -> None:
@@ -130,7 +134,14 @@ class PeerHub:
         self._on_state(member_id, connected, reason)
 
     def hello(self, member_id: int) -> Hello:
-        return Hello(self._cluster_id, self._member_id, member_id, self._own_urls)
+        return Hello(
+            self._cluster_id, self._member_id, member_id, self._own_urls, self._own_marks()
+        )
+
+    def compare_marks(self) -> None:
+        """See `Peer.compare_marks`."""
+        for peer in self._peers.values():
+            peer.compare_marks()
 
     def last_working_url(self, member_id: int) -> str:
         """Return the member's URL that last worked, else its first; empty if it is unknown."""

@@ -7,7 +7,7 @@ from typing import Final
 # --- peers -------------------------------------------------------------------------------
 # This limits the items of each array in a frame. Even an append of the smallest entries has fewer.
 MAX_FRAME_FIELDS: Final = 1 << 20
-# This limits the headers of a request on the peer port. Our own requests have about 300 bytes.
+# This limits the headers of a request on the peer port. Our own requests have about 1 kB.
 MAX_PEER_HEADER_BYTES: Final = 16 << 10
 # This limits the connections on the peer port, apart from observers' feeds. Members, joining
 # members and proxies need only a few.

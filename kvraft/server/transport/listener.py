@@ -18,6 +18,8 @@ from urllib.parse import unquote_to_bytes
 
 import httptools
 
+from kvraft.core.replica.staleness import HISTORY_MISMATCH
+from kvraft.core.store.marks import Marks, contradict
 from kvraft.lib.clock import http_date
 from kvraft.lib.program.background import logged_task
 from kvraft.server.transport import limits
@@ -33,6 +35,7 @@ from kvraft.server.transport.handshake import (
     hello_from_headers,
     pair_from_headers,
     rejection_of,
+    with_marks,
 )
 from kvraft.server.transport.ports import PeerPort, as_member
 
@@ -75,10 +78,12 @@ class PeerConnection(asyncio.Protocol):
         from_wire: FromWire,
         connections: set[PeerConnection],
         on_stream_closed: Callable[[int], None] = lambda _: None,
+        own_marks: Callable[[], Marks | None] = lambda: None,
     ) -> None:
         self._port = port
         self._member = as_member(port)
         self._on_stream_closed = on_stream_closed
+        self._own_marks = own_marks
         self._from_wire = from_wire
         self._connections = connections
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
@@ -88,6 +93,7 @@ class PeerConnection(asyncio.Protocol):
         self._headers: dict[bytes, bytes] = {}
         self._header_bytes = 0
         self.sender = 0  # set once the stream is accepted
+        self.sender_marks: Marks | None = None  # as of the handshake
         # This is True for the sender's newest stream of frames. An older stream may still look open
         # although the sender has left it.
         self.is_current_stream = False
@@ -216,9 +222,14 @@ class PeerConnection(asyncio.Protocol):
             return
         assert hello is not None and self._member is not None
         assert self._transport is not None
+        marks = self._own_marks()
+        if contradict(marks, hello.marks):
+            # Each side logs this once, when its own connection is rejected.
+            self._reject(412, HISTORY_MISMATCH)
+            return
         self._cancel_timeout()
-        self.sender = hello.sender
-        self._transport.write(UPGRADE_RESPONSE)
+        self.sender, self.sender_marks = hello.sender, hello.marks
+        self._transport.write(with_marks(UPGRADE_RESPONSE, marks))
         self._member.on_peer_connected(hello)
         if path == STREAM_PATH:
             for connection in self._connections:
@@ -327,12 +338,13 @@ def peer_protocol_factory(
     from_wire: FromWire,
     connections: set[PeerConnection],
     on_stream_closed: Callable[[int], None] = lambda _: None,
+    own_marks: Callable[[], Marks | None] = lambda: None,
 ) -> Callable[[], PeerConnection]:
     """Return the factory that creates the protocol of each accepted connection.
 
     `on_stream_closed` gets a member's ID after the last frame of its current stream.
     """
-    return lambda: PeerConnection(port, from_wire, connections, on_stream_closed)
+    return lambda: PeerConnection(port, from_wire, connections, on_stream_closed, own_marks)
 
 
 def has_stream(connections: set[PeerConnection], member_id: int) -> bool:

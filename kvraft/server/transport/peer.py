@@ -13,6 +13,8 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
+from kvraft.core.replica.staleness import HISTORY_MISMATCH
+from kvraft.core.store.marks import Marks, contradict
 from kvraft.errors import drop_tracebacks
 from kvraft.lib import system
 from kvraft.lib.net.addresses import ServerAddress, server_address
@@ -50,6 +52,7 @@ class _StreamProtocol(asyncio.Protocol):
         self.closed: asyncio.Future[None] = loop.create_future()
         self.transport: asyncio.Transport | None = None
         self.reads_whole_frames = False
+        self.marks: Marks | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not derive from asyncio's, they only behave like them.
@@ -64,6 +67,7 @@ class _StreamProtocol(asyncio.Protocol):
         try:
             if self._handshake_parser.feed(data) is not None:
                 self.reads_whole_frames = self._handshake_parser.reads_whole_frames
+                self.marks = self._handshake_parser.marks
                 self._handshake_parser = None
                 if not self.accepted.done():
                     self.accepted.set_result(None)
@@ -99,6 +103,7 @@ class Peer:
         on_refused: Callable[[int], None] = lambda _: None,
         context: ContextSource | None = None,
         election_ms: int = 0,
+        own_marks: Callable[[], Marks | None] = lambda: None,
     ) -> None:
         """`on_removed` gets the peer's ID if the peer reports that this member has been removed,
         `on_refused` whenever its port refuses a connection. `election_ms`: see `dial_timeout_s`.
@@ -119,6 +124,8 @@ class Peer:
         self._probe_task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport | None = None
         self._whole_frames = False
+        self._own_marks = own_marks
+        self._peer_marks: Marks | None = None  # as of the handshake
         self._context = context
         self._election_ms = election_ms
         self._reported_failures: set[str] = set()
@@ -142,6 +149,11 @@ class Peer:
         data = self._encoder.encode(frames, whole=self._whole_frames)
         self.sent_bytes += len(data)
         transport.write(data)
+
+    def compare_marks(self) -> None:
+        """End the connection if this member's marks now contradict the peer's."""
+        if self._transport is not None and contradict(self._own_marks(), self._peer_marks):
+            self._transport.abort()
 
     def probe(self) -> None:
         """Find out now whether the member's port refuses connections."""
@@ -199,14 +211,18 @@ class Peer:
                     self._on_removed(self.member_id)
 
     async def _stay_connected(self, url: str) -> None:
+        hello = self.hello._replace(marks=self._own_marks())
         protocol = await dial(
-            url, STREAM_PATH, self.hello, _StreamProtocol, self._context, self._election_ms
+            url, STREAM_PATH, hello, _StreamProtocol, self._context, self._election_ms
         )
         assert protocol.transport is not None
         try:
             async with asyncio.timeout(dial_timeout_s(self._election_ms)):
                 await protocol.accepted
-            self._transport = protocol.transport
+            # This member may have applied a mark since it sent the request.
+            if contradict(self._own_marks(), protocol.marks):
+                raise HandshakeError(HISTORY_MISMATCH)
+            self._transport, self._peer_marks = protocol.transport, protocol.marks
             self._whole_frames = protocol.reads_whole_frames
             self.last_working_url = url
             remote = protocol.transport.get_extra_info("peername")

@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.core.raft.message import Append
-from kvraft.core.replica.staleness import OUT_OF_SPACE, TOO_STALE, Staleness
+from kvraft.core.replica.staleness import HISTORY_MISMATCH, OUT_OF_SPACE, TOO_STALE, Staleness
 from tests.core.replica.replicas import led_by_one
 
 LIMIT_TICKS = 30
@@ -122,3 +122,35 @@ def test_member_that_had_a_leader_keeps_its_clients_beside_a_foreign_peer():
     tracked.cluster[2].readiness.record_handshake(3, is_same_cluster=False)
     assert tracked.after(LIMIT_TICKS) == {}
     assert tracked.cluster[2].readiness.auth_is_current()
+
+
+@pytest.mark.parametrize(
+    ("size", "diverged", "had_quorum", "is_isolated"),
+    [
+        (3, [3], True, False),
+        (3, [3], False, True),
+        (3, [1, 3], True, True),
+        (5, [4, 5], True, False),
+        (5, [3, 4, 5], True, True),
+    ],
+)
+def test_other_history_isolates_only_a_member_without_a_quorum(
+    size, diverged, had_quorum, is_isolated
+):
+    tracked = Tracked(size, max_behind_s=0)
+    readiness = tracked.cluster[2].readiness
+    if had_quorum:
+        readiness.catch_up()
+        tracked.after(1)
+    tracked.cluster.isolate(2)
+    assert tracked.after(LIMIT_TICKS) == {}
+    assert readiness.auth_is_current()
+
+    for peer in diverged:
+        readiness.record_handshake(peer, is_same_cluster=True, has_diverged=True)
+    assert tracked.after(1) == ({2: HISTORY_MISMATCH} if is_isolated else {})
+    assert readiness.auth_is_current() is not is_isolated
+
+    readiness.record_handshake(diverged[0], is_same_cluster=True)
+    assert tracked.after(1) == {}
+    assert readiness.auth_is_current()

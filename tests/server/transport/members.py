@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 from kvraft.core.raft.message import Heartbeat
+from kvraft.core.store.marks import Marks
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameEncoder, record_header
@@ -31,6 +32,7 @@ class FakeMember:
     def __init__(self, member_id: int = SELF) -> None:
         self.cluster_id = CLUSTER
         self.member_id = member_id
+        self.marks: Marks | None = None
         self.frames: list[Any] = []
         self.batches = 0
         self.received_bytes = 0
@@ -107,7 +109,9 @@ async def listening(
     member: FakeMember, number: int = 0, tls: Tls | None = None
 ) -> AsyncIterator[Port]:
     connections: set[PeerConnection] = set()
-    factory = peer_protocol_factory(member, frame_from_wire, connections)
+    factory = peer_protocol_factory(
+        member, frame_from_wire, connections, own_marks=lambda: member.marks
+    )
     scheme = "http" if tls is None else "https"
     url = f"{scheme}://127.0.0.1:{number}"
     context = None if tls is None else tls.listener(url)
@@ -131,6 +135,7 @@ class RecordingPeer:
         self.states: list[tuple[bool, str]] = []
         self.removals: list[int] = []
         self.refusals: list[int] = []
+        self.marks: Marks | None = None
         self.peer = Peer(
             urls,
             HELLO,
@@ -140,6 +145,7 @@ class RecordingPeer:
             on_removed=self.removals.append,
             on_refused=self.refusals.append,
             context=context,
+            own_marks=lambda: self.marks,
         )
 
     def _on_unreachable(self, member: int) -> None:
