@@ -26,6 +26,8 @@ from jepsen_like.cluster.process_cluster import STARTS_PER_MEMBER
 from jepsen_like.workloads.clients import ROOT
 
 TRACEBACK: Final = "Traceback (most recent call last)"
+# No fault lets a second history begin, so this message is always a false alarm.
+HISTORY_MISMATCH: Final = "history mismatch"
 HARNESS_LOG: Final = "harness.txt"
 """The file in a stage's directory that receives the harness's own tracebacks."""
 MIN_WRITES: Final = 50  # fewer prove nothing
@@ -91,14 +93,14 @@ def _logs(test_run: TestRun) -> str:
 
 
 def check_logs(files: list[Path]) -> str:
-    """Raise Violation if a process has logged a traceback."""
+    """Raise Violation if a process has logged a traceback or a history mismatch."""
     lines = 0
     for file in files:
         text = file.read_text(errors="replace")
         lines += text.count("\n")
-        if TRACEBACK in text:
-            begin = text.index(TRACEBACK)
-            raise Violation(f"{file.name}: {text[begin : begin + 2000]}")
+        for finding in (TRACEBACK, HISTORY_MISMATCH):
+            if (begin := text.find(finding)) >= 0:
+                raise Violation(f"{file.name}: {text[begin : begin + 2000]}")
     return f"{lines} lines of {len(files)} processes, no traceback"
 
 

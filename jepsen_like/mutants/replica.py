@@ -24,6 +24,8 @@ from kvraft.core.replica.log_time import LogTime
 from kvraft.core.replica.proposals import ProposalTable
 from kvraft.core.replica.reads import Readiness, ReadQueue
 from kvraft.core.replica.replica import Replica
+from kvraft.core.storage import recover
+from kvraft.core.store.marks import Marks, read_marks
 from kvraft.core.store.request import decode_request
 
 
@@ -48,6 +50,15 @@ def _apply_twice(original: Function, replica: Replica, committed: list[Any]) -> 
 def _retry_uncertain_forward(original: Function, replica: Replica) -> None:
     replica.proposals.requeue_lost(replica.core.term)
     original(replica)
+
+
+@replaces(Replica, "marks")
+def _marks_ahead_of_store(replica: Replica) -> Marks:
+    return read_marks(replica.core.commit, replica.store.get_record)
+
+
+def _evicted_marks_forgotten() -> list[Patch]:
+    return [(recover, "may_be_mark", lambda payload: False)]
 
 
 @replaces(ForwardOutbox, "follow_leader")
@@ -216,5 +227,18 @@ MUTANTS: Final = (
             "test_new_leader_reauthorizes_writes_from_earlier_terms",
             "authorizer.requests",
         ),
+    ),
+    define(
+        "marks ahead of the store",
+        "A member reports the marks of its store with its commit index, which it has not applied.",
+        _marks_ahead_of_store,
+        SimRuns(ROUGH, "false history mismatch"),
+        SimRuns(ROUGH._replace(v3_clients=2), "false history mismatch"),
+    ),
+    define(
+        "evicted marks forgotten",
+        "A starting member does not know the marks in the entries that its recovery has evicted.",
+        _evicted_marks_forgotten,
+        SimRuns(ROUGH._replace(snapshot_count=10_000), "false history mismatch"),
     ),
 )  # fmt: skip

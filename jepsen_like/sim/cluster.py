@@ -15,7 +15,7 @@ from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
 from jepsen_like.sim.observer import FIRST_NUMBER, Observer
-from jepsen_like.sim.state_comparison import ReferenceStates
+from jepsen_like.sim.state_comparison import MarkAudit, ReferenceStates
 from jepsen_like.sim.v3_audit import V3Audit
 from jepsen_like.sim.world import World
 from kvraft.core.raft import invariants
@@ -38,6 +38,7 @@ class Cluster:
         self.network = Network(world, config.link_bytes_per_s)
         self.agreed = CommittedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
+        self.marks = MarkAudit()  # of the present history
         self.v3 = V3Audit(world, self.agreed)
         self.reference = ReferenceStates(self.v3 if config.v3_clients else None)
         self.auth = AuthWorkload(self)

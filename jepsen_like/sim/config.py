@@ -117,6 +117,7 @@ class SimConfig(NamedTuple):
             cluster_version="2.3.0",
             strict_reconfig=self.strict_reconfig,
             enable_v3=self.v3_clients > 0,
+            writes_marks=True,
         )
 
 

@@ -159,6 +159,10 @@ class Member(Process):
         self._decoder = FrameDecoder(frame_from_wire)
         self._before = invariants.observe(self.replica.core)
         self._checked: tuple[int, int, Entry | None] = (0, 0, None)
+        # A member that outlives a replacement of the history stays with its own.
+        self._mark_audit = self.cluster.marks
+        self._marks_checked: object = None
+        self._check_marks()
         self._schedule_tick()
         self.enter(self.rounds.purge_regularly, self.work)
 
@@ -404,7 +408,15 @@ class Member(Process):
     def check_digest(self) -> None:
         self.comparison.compare_digest(self.replica.applied_index, self.replica.store)
 
+    def _check_marks(self) -> None:
+        replica = self.replica
+        state = replica.core.commit, replica.core.applied, replica.store, replica.store.index
+        if state != self._marks_checked:
+            self._marks_checked = state
+            self._mark_audit.check(self.number, replica.marks())
+
     def check(self) -> None:
+        self._check_marks()
         self.cluster.ledger.step(self)
         self._show()
         if not self.cluster.config.check_core:

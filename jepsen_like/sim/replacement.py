@@ -21,7 +21,7 @@ from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim.disk import Disk, DiskFiles
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
-from jepsen_like.sim.state_comparison import LogHistory, claimed_ns
+from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, claimed_ns
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership
@@ -111,6 +111,7 @@ class Replacements:
         initial_members = [cluster.members[info.id] for info in cluster.initial_members]
         self._members = replace([member for member in initial_members if member is not leftover])
         self._begin_history()
+        cluster.marks = MarkAudit()
         for member in self._members:
             member.start()
         missing = old_index + rng.choice(LENGTH_DIFFERENCES) - self._leader().replica.applied_index

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.check.model import Node
+from kvraft.core.store.marks import Marks, contradict
 from kvraft.core.store.stats import LOGGED_COUNTERS
 
 if TYPE_CHECKING:
@@ -43,6 +44,25 @@ class ReferenceStates:
         self.v3 = v3
         self.events: dict[int, tuple[int, bytes]] = {}  # store index -> who showed it, what
         self.summaries: dict[int, tuple[int, Summary]] = {}  # log index -> the same
+
+
+class MarkAudit:
+    """Checks that the members of one history never contradict each other.
+
+    A peer keeps the marks of a handshake, so marks are also compared with all earlier ones.
+    """
+
+    def __init__(self) -> None:
+        # A higher commit index only adds contradictions, so the highest stands for the others.
+        self._commits: dict[tuple[bytes, ...], int] = {}
+
+    def check(self, number: int, marks: Marks) -> None:
+        if marks.log_index <= self._commits.get(marks.values, 0):
+            return
+        for values, commit in self._commits.items():
+            if contradict(marks, earlier := Marks(commit, values)):
+                raise Violation(f"false history mismatch at member {number}: {marks} and {earlier}")
+        self._commits[marks.values] = marks.log_index
 
 
 class StateComparison:

@@ -7,8 +7,17 @@ from pathlib import Path
 
 import pytest
 
+from jepsen_like.campaign.checks import HISTORY_MISMATCH
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from tests.released.members import Start
+
+
+@pytest.fixture(autouse=True)
+def no_history_mismatch(tmp_path: Path) -> Iterator[None]:
+    """No upgrade or rollback may make a member suspect a second history."""
+    yield
+    for log in tmp_path.rglob("*.log"):
+        assert HISTORY_MISMATCH not in log.read_text(errors="replace"), log
 
 
 @pytest.fixture

@@ -140,6 +140,35 @@ def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(commit: str, tmp_pa
 
 
 @pytest.mark.slow
+@pytest.mark.released
+@pytest.mark.timeout(300)
+def test_cold_starts_during_an_upgrade_and_a_rollback_keep_one_history(tmp_path: Path) -> None:
+    """The last release without marks must store them, and keep them in its snapshots."""
+    released.unpack(tmp_path / "old", released.RELEASES["0.12.0"])
+    old = released.command(tmp_path / "old")
+    with Cluster(old, 3, tmp_path) as cluster:
+        members = cluster.members
+        for member in members:
+            member.extra_flags = (V3, "--corrupt-check-interval=1", "--snapshot-count=20")
+        cluster.start()
+        steps = [(member, command) for command in (KVRAFT, old) for member in members]
+        for number, (changed, command) in enumerate(steps):
+            changed.terminate()
+            changed.command = command
+            changed.start()
+            cluster.wait_ready()
+            for key in range(20):
+                call(changed, "kv/put", key=b"app/%d-%d" % (number, key))
+            cluster.kill()
+            cluster.start()
+            for member in members:
+                assert call(member, "kv/range", **APP_KEYS)["count"] == str(20 * (number + 1))
+            # Only members of one release compare their digests.
+            if changed is members[-1]:
+                wait_for_corruption_check(members)
+
+
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.released
 @pytest.mark.timeout(300)

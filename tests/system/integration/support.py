@@ -17,6 +17,7 @@ import pytest
 
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, call, free_ports, wait_until
 from kvraft.server.transport.tls import TlsFiles
+from tests.server.transport.authority import Authority
 
 TIMEOUT_FLAGS: Final = ("--timeout", "25s", "--total-timeout", "25s")  # this machine may be busy
 SERVERS: Final = [
@@ -97,6 +98,20 @@ def tls_flags(files: TlsFiles, prefix: str = "") -> tuple[str, ...]:
     if files.trusted_ca_file:
         given.append(f"--{prefix}trusted-ca-file={files.trusted_ca_file}")
     return tuple(given)
+
+
+def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None:
+    """Give every member a certificate for each of its ports, signed by these CAs."""
+    for member, ca in zip(cluster.members, peers, strict=True):
+        member.client_url = member.client_url.replace("http:", "https:")
+        member.peer_url = member.peer_url.replace("http:", "https:")
+        peer_files = ca.issue(f"{member.name}-peer")
+        client_files = clients.issue(f"{member.name}-client", "127.0.0.1")
+        member.extra_flags = (*tls_flags(client_files), *tls_flags(peer_files, "peer-"))
+        member.context = clients.context(clients.issue("somebody"))
+    initial = ",".join(f"{member.name}={member.peer_url}" for member in cluster.members)
+    for member in cluster.members:
+        member.initial_cluster = initial
 
 
 @contextlib.contextmanager

@@ -23,6 +23,7 @@ from tests.system.integration.support import (
     kvraftctl,
     log_of,
     run,
+    secure,
     start,
     tls_flags,
     value_of,
@@ -30,20 +31,6 @@ from tests.system.integration.support import (
 )
 
 pytestmark = pytest.mark.timeout(120)
-
-
-def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None:
-    """Give every member a certificate for each of its ports, signed by these CAs."""
-    for member, ca in zip(cluster.members, peers, strict=True):
-        member.client_url = member.client_url.replace("http:", "https:")
-        member.peer_url = member.peer_url.replace("http:", "https:")
-        peer_files = ca.issue(f"{member.name}-peer")
-        client_files = clients.issue(f"{member.name}-client", "127.0.0.1")
-        member.extra_flags = (*tls_flags(client_files), *tls_flags(peer_files, "peer-"))
-        member.context = clients.context(clients.issue("somebody"))
-    initial = ",".join(f"{member.name}={member.peer_url}" for member in cluster.members)
-    for member in cluster.members:
-        member.initial_cluster = initial
 
 
 @pytest.fixture(scope="module")
