@@ -52,7 +52,7 @@ class BoundMachine:
         context = self._context.copy()
         state = context.run(self.machine.snapshot)
         if isinstance(state, bytes | bytearray | memoryview):
-            return (state,)
+            return (bytes(state),)
         return _iterate_in(context, context.run(lambda: iter(state)))
 
 
