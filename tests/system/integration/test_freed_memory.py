@@ -2,6 +2,7 @@
 
 import base64
 import platform
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -70,9 +71,15 @@ def test_member_refills_its_quota_with_ever_larger_values_under_a_limit(new_clus
         full_bytes = member.resident_bytes()
         deleted = post("kv/deleterange", key=text("temp/"), range_end=text("temp0"))
         post("kv/compaction", revision=deleted["header"]["revision"], physical=True)
-        if size > 512:  # else the values are in Python's own pools
-            wait_until(
-                "the memory has been returned",
-                lambda full=full_bytes: member.resident_bytes() < full - 30 * MB,
-                60,
-            )
+
+        def has_returned_memory(full=full_bytes):
+            return member.resident_bytes() < full - 30 * MB
+
+        # Smaller values are in Python's own pools. This round stays below 80% of the limit.
+        if size == 700:
+            wait_until("the memory has been returned", has_returned_memory, 60)
+        # The next round needs the gaps closed, and returned memory is the only sign of that. But
+        # this round may exceed 90% of the limit, where a member closes them and returns nothing.
+        elif size == 30_000:
+            with suppress(TimeoutError):
+                wait_until("the gaps have been closed", has_returned_memory, 30)
