@@ -144,10 +144,14 @@ def code_named(code: CodeType, name: str) -> CodeType:
 
 def call_directly(item: Any) -> bool:
     """Run a test without pytest, whose protocol takes longer than most tests. True if it passes."""
+    on_interrupt = signal.getsignal(signal.SIGINT)
     try:
         return item.obj(**item.callspec.params if hasattr(item, "callspec") else {}) is None
     except (Exception, pytest.fail.Exception, pytest.skip.Exception):
         return False
+    finally:
+        # Without its fixtures, a test of kvraftctl leaves a handler that exits with code 0.
+        signal.signal(signal.SIGINT, on_interrupt)
 
 
 def call_with_fixtures(item: Any) -> bool:
@@ -155,6 +159,8 @@ def call_with_fixtures(item: Any) -> bool:
 
 
 def directory_of_tests(module: Path) -> Path:
+    if module.parts[0] == "kvraft_cli":
+        return Path("tests/cli")
     return Path("tests", *module.parent.parts[1:])
 
 
@@ -218,6 +224,12 @@ class Session:
         """Print the module's results; False if a survivor lacks a reason, or the reverse."""
         start_s = sum(os.times()[:4])
         mutants = list(generate((ROOT / module).read_text("utf-8")))
+        file = str(ROOT / module)
+        if mutants and not any(self.tests[file, line] for each in mutants for line in each.lines):
+            pytest.exit(
+                f"no selected test runs a function of {module}; "
+                "name its tests and their tier, as in ARGS='--tier=ci tests/PATH'"
+            )
         reasons = directory_of_tests(module) / "survivors" / f"{module.stem}.txt"
         excused = names_in(ROOT / reasons)
         state = ROOT / "build" / "mutation" / module.with_suffix(".txt")
@@ -226,7 +238,7 @@ class Session:
             alive &= names_in(state)
         chosen = alive - excused if self.only_survivors else alive
         tried = [mutant for mutant in mutants if mutant.name in chosen]
-        for mutant, is_killed in self.outcomes(str(ROOT / module), tried):
+        for mutant, is_killed in self.outcomes(file, tried):
             if is_killed:
                 alive.remove(mutant.name)
             elif mutant.name not in excused:
