@@ -182,7 +182,7 @@ async def check_mapping(member, client):
 
 @streams_and_polls
 @pytest.mark.parametrize("check", [check_watch, check_mapping])
-@pytest.mark.parametrize("batch", range(3))
+@pytest.mark.parametrize("batch", range(4))
 def test_bad_connection_loses_and_repeats_no_change(check, is_proxied, batch, seed):
     async def main(rng):
         member = Member(is_proxied)
@@ -190,12 +190,16 @@ def test_bad_connection_loses_and_repeats_no_change(check, is_proxied, batch, se
         async with member.client(RandomFaults(rng)) as client, asyncio.timeout(600):
             await asyncio.gather(change_randomly(member, rng), check(member, client))
 
-    for number in range(10):
+    for number in range(8):
         run(main(random.Random(f"{seed} {batch} {number}")))
 
 
 def test_error_that_arrives_in_pieces_yields_a_resync():
     async def splits(data, transport):
+        """Chunk the response, as a proxy may: with a length, it would be delivered whole."""
+        head, _, body = data.partition(b"\r\n\r\n")
+        head = head.replace(b"Content-Length: %d" % len(body), b"Transfer-Encoding: chunked")
+        data = b"%b\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (head, len(body), body)
         transport.write(data[:-20])
         await asyncio.sleep(0.1)
         transport.write(data[-20:])
