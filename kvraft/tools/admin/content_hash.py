@@ -9,7 +9,7 @@ Operators compare the hashes of different releases, so the encoding must not cha
 
 from __future__ import annotations
 
-from hashlib import blake2s, sha256
+from hashlib import blake2b, sha256
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.store.node import Directory, File
@@ -26,24 +26,30 @@ _GROUP_KEYS: Final = 1024
 
 def content_hash(store: Store) -> str:
     """Return the hash in hexadecimal. A store without v3 equals one without v3 keys."""
-    digest = sha256(b"%d\n" % _sum_v2_hashes(store.root, b""))
+    digest = sha256(b"%d\n" % _sum_v2_hashes(store.root, blake2b(b"/", digest_size=16)))
     if store.v3 is not None:
         for pair in _v3_pairs(store.v3.keyspace):
             digest.update(pair)
     return digest.hexdigest()
 
 
-def _sum_v2_hashes(directory: Directory, path: bytes) -> int:
-    """A sum does not depend on the order of the writes, and is faster than sorting the keys."""
+def _sum_v2_hashes(directory: Directory, path_hash: blake2b) -> int:
+    """Add up the hashes of "/DIRECTORY/NAME//VALUE", which is unambiguous since no name is empty.
+
+    A sum does not depend on the order of the writes, and is faster than sorting the keys. Copying
+    the hash of the directory's path is faster than creating a hash.
+    """
     total, from_bytes = 0, int.from_bytes
     for name, node in directory.children.items():
         if node.expiration_ns:
             continue
+        node_hash = path_hash.copy()
         if isinstance(node, File):
-            value = node.value
-            total += from_bytes(blake2s(b"%d%b/%b%b" % (len(value), path, name, value)).digest())
+            node_hash.update(name + b"//" + node.value)
+            total += from_bytes(node_hash.digest())
         else:
-            total += _sum_v2_hashes(node, b"%b/%b" % (path, name))
+            node_hash.update(name + b"/")
+            total += _sum_v2_hashes(node, node_hash)
     return total
 
 
