@@ -113,12 +113,13 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
     for section in re.split(r"^## ", OPERATING.read_text(), flags=re.MULTILINE):
         if section.startswith("Replacing"):
             site.machines[2].lose()
-        if section.startswith("Renewing"):
+            site.follow(section)
+            check_data(site, content_of(site, "first.backup"))
+        elif section.startswith("Renewing"):
             renew_under_load(site, section)
         elif not section.startswith("Withdrawing"):  # it has its own test
             site.follow(section)
 
-    check_data(site, content_of(site, "first.backup"))
     site.type("kvraftctl cluster-health | grep -c 'is healthy'", ["4"])
     check_backup_job(site)
     check_rollout_of_bad_setting(site)
