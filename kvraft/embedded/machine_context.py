@@ -14,15 +14,14 @@ from contextvars import Context, copy_context
 from functools import cache
 from inspect import isgenerator, isgeneratorfunction
 
-from kvraft.core.store.machine import Machine, declares_copy
+from kvraft.core.store.machine import Machine
 
 
 class BoundMachine:
     """A state machine with a context. It preserves what `core.store.machine` inspects."""
 
     def __init__(self, machine: Machine) -> None:
-        self.machine = machine
-        self.kvraft_snapshot_is_copy = declares_copy(machine)
+        self.machine = self._kvraft_wrapped = machine
         self._context = copy_context()
 
     def apply(self, command: bytes, index: int) -> object:

@@ -156,6 +156,8 @@ def state_of(machine: Machine) -> Iterator[bytes]:
 
 def declares_copy(machine: object) -> bool:
     """True if the parts after the first come from a copy. `__getattr__` cannot promise that."""
+    # An embedded node wraps the application's machine, which may change its declaration.
+    machine = getattr_static(machine, "_kvraft_wrapped", machine)
     return getattr_static(machine, "kvraft_snapshot_is_copy", False) is True
 
 
