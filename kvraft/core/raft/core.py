@@ -592,9 +592,9 @@ class RaftCore:
         self.delivered = self.applied
 
     def append_committed(self, entries: list[Entry]) -> None:
-        """Offline: extend the log by entries that are known to be durable and committed."""
+        """Offline: extend the log by durable entries, if any, and commit all of it."""
         self.log.append_durable(entries)
-        self.commit = entries[-1].index
+        self.commit = self.log.last
 
     # --- input: backlogs -------------------------------------------------------------------
 

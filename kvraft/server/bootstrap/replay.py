@@ -88,9 +88,9 @@ def replay(
 
 
 def apply_next(replica: Replica, entries: list[Entry]) -> None:
-    """Continue a `replay` that has applied its whole log with more committed entries."""
+    """Continue a `replay` to the end of its log, and then with these further entries."""
     replica.core.append_committed(entries)
-    while replica.applied_index < entries[-1].index:  # a large v3 command takes several slices
+    while replica.applied_index < replica.core.commit:  # a large v3 command takes several slices
         replica.apply(replica.core.take_committed())
 
 

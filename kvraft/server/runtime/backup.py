@@ -26,7 +26,7 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
-from kvraft.server.bootstrap.replay import committed_index, last_index, replay
+from kvraft.server.bootstrap.replay import apply_next, committed_index, last_index, replay
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
@@ -114,12 +114,7 @@ def apply_uncertain_entries(state: DataDirState) -> None:
 
     The commit index on disk lags behind, so these entries may be acknowledged writes.
     """
-    replica, last = state.replica, last_index(state.recovered)
-    replica.core.commit = last
-    while replica.applied_index < last:
-        entries = replica.core.take_committed()
-        assert entries, "uncommitted entries are never evicted"
-        replica.apply(entries)
+    apply_next(state.replica, [])
 
 
 def write_backup(identity: Identity, replica: Replica, output: OutputFile) -> None:
