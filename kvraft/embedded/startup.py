@@ -414,6 +414,9 @@ class NodeStarter:
 
 def _delete_member(paths: Paths) -> None:
     """Delete a member's files, as far as possible; a separate WAL directory may hold others."""
+    # Without the log, this file would prevent the next start. So it goes first.
+    with suppress(OSError):
+        os.remove(paths.starts)
     with suppress(OSError):
         for name in os.listdir(paths.wal):
             if name.endswith(wal.SUFFIX):
