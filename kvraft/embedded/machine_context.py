@@ -9,6 +9,7 @@ become state that snapshots omit, and no context is entered twice.
 
 from __future__ import annotations
 
+import decimal
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, copy_context
 from functools import cache
@@ -23,13 +24,22 @@ class BoundMachine:
     def __init__(self, machine: Machine) -> None:
         self.machine = self._kvraft_wrapped = machine
         self._context = copy_context()
+        # Programs change `decimal`'s settings in place, so a copy of the variable is not enough.
+        has_decimal = any(type(value) is decimal.Context for value in self._context.values())
+        self._decimal = decimal.getcontext().copy() if has_decimal else None
+
+    def _new_context(self) -> Context:
+        context = self._context.copy()
+        if self._decimal is not None:
+            context.run(decimal.setcontext, self._decimal.copy())
+        return context
 
     def apply(self, command: bytes, index: int) -> object:
-        return self._context.copy().run(self.machine.apply, command, index)
+        return self._new_context().run(self.machine.apply, command, index)
 
     def restore(self, parts: Iterable[bytes]) -> object:
         restore: Callable[[Iterable[bytes]], object] = self.machine.restore
-        result = self._context.copy().run(restore, parts)
+        result = self._new_context().run(restore, parts)
         # `restore_state` rejects a new state machine, which it recognizes by its class.
         if type(result) is type(self.machine) and result is not self.machine:
             return bind_context(result)
@@ -37,7 +47,7 @@ class BoundMachine:
 
     def digest(self) -> object:
         method = getattr(self.machine, "digest", None)
-        return self._context.copy().run(method) if callable(method) else None
+        return self._new_context().run(method) if callable(method) else None
 
     @property
     def snapshot(self) -> Callable[[], Iterable[bytes] | bytes]:
@@ -48,7 +58,7 @@ class BoundMachine:
         yield from self._parts()
 
     def _parts(self) -> Iterable[bytes]:
-        context = self._context.copy()
+        context = self._new_context()
         state = context.run(self.machine.snapshot)
         if isinstance(state, bytes | bytearray | memoryview):
             return (bytes(state),)

@@ -7,7 +7,7 @@ from contextvars import ContextVar
 import pytest
 
 from kvraft import Cluster, Node, SyncNode
-from kvraft.core.store.machine import MachineFailed, SnapshotParts, restore_state
+from kvraft.core.store.machine import MachineFailed, SnapshotParts, declares_copy, restore_state
 from kvraft.embedded.machine_context import bind_context
 
 virtual = pytest.mark.asyncio(loop_factories=["virtual"])
@@ -106,3 +106,23 @@ def test_restore_may_return_its_machine_but_not_a_new_one():
     machine.restore = lambda _: Recorder()
     with pytest.raises(MachineFailed, match=r"Recorder.restore\(\) returned a new"):
         restore_state(bound, [])
+
+
+def test_decimal_settings_that_change_in_place_reach_no_other_call():
+    class Careless(Recorder):
+        def apply(self, command, index):
+            precision, decimal.getcontext().prec = decimal.getcontext().prec, 4
+            return precision
+
+    with decimal.localcontext(prec=9) as application:
+        bound = bind_context(Careless())
+        application.prec = 7
+        assert (bound.apply(b"", 1), bound.apply(b"", 2), application.prec) == (9, 9, 7)
+
+
+def test_machine_may_withdraw_its_declaration_of_a_copy():
+    machine = Recorder()
+    machine.kvraft_snapshot_is_copy = True
+    assert declares_copy(bound := bind_context(machine))
+    machine.kvraft_snapshot_is_copy = False
+    assert not declares_copy(bound)
