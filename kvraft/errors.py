@@ -81,7 +81,8 @@ class DataLost(StorageError):
     def __init__(self, acknowledged: int, last: int) -> None:
         super().__init__(
             f"this member acknowledged log entries up to {acknowledged}, but its log ends at"
-            f" {last}: its data was lost or replaced by an older copy"
+            f" {last}: its data was lost or replaced by an older copy; check that the right disk is"
+            " mounted"
         )
 
 
@@ -93,9 +94,9 @@ class HistoryDiverged(StorageError):
             f"the cluster has two histories: committed entry {index} of the leader {leader:x}"
             " differs from what is committed here, so this member is stopping. Members were"
             " probably started empty, or on older copies of their data, such as disk images. This"
-            " data directory may have the only copy of some writes: move it aside, and keep it. If"
-            " the leader has your keys, remove this member and add it again. Otherwise, restore all"
-            " members from one backup"
+            " data directory may have the only copy of some writes, so first check the disks of"
+            " all members (see docs/troubleshooting.md). Only if the leader has your keys, move it"
+            " aside, remove this member and add it again"
         )
 
 

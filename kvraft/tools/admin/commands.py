@@ -302,7 +302,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         print_line(
             f"note: the summary excludes the last {state.uncertain_entries} of the log's entries,"
             " which may be uncommitted; a backup of the running cluster includes all committed"
-            " entries"
+            " entries. Only the content hash covers the whole log"
         )
     if not found.problems:
         print_line("no corruption found")
