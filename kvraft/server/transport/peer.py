@@ -241,10 +241,9 @@ class Peer:
         Reasons may alternate: a rejected certificate appears as an alert, or as a reset that
         overtakes the alert.
         """
-        if (
-            reason not in self._reported_failures
-            and len(self._reported_failures) < limits.MAX_REPORTED_FAILURES
-        ):
+        # A long outage may use up the limit, but the member must still learn of another history.
+        limit = limits.MAX_REPORTED_FAILURES + (HISTORY_MISMATCH in reason)
+        if reason not in self._reported_failures and len(self._reported_failures) < limit:
             self._reported_failures.add(reason)
             self._on_state(self.member_id, False, reason)
 

@@ -5,6 +5,7 @@ import pytest_asyncio
 
 from kvraft.core.replica.staleness import HISTORY_MISMATCH
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH, upgrade_request
+from kvraft.server.transport.limits import MAX_REPORTED_FAILURES
 from tests.core.store.histories import marks_at
 from tests.server.transport.members import HELLO, PEER, FakeMember, calling, listening, running_peer
 from tests.support.loops import until
@@ -52,6 +53,14 @@ async def test_sender_ends_its_connection_only_for_a_contradicting_mark(port):
         sender.peer.compare_marks()
         sender.peer.send([])
         assert sender.unreachable == 1
+        await until(lambda: HISTORY_MISMATCH in sender.states[-1][1])
+
+
+async def test_mismatch_is_reported_after_many_other_failures(port):
+    async with running_peer(port.url) as sender:
+        sender.marks = SECOND
+        for number in range(2 * MAX_REPORTED_FAILURES):
+            sender.peer._report_failure(f"failure {number}")
         await until(lambda: HISTORY_MISMATCH in sender.states[-1][1])
 
 
