@@ -35,7 +35,9 @@ class BoundMachine:
         return context
 
     def apply(self, command: bytes, index: int) -> object:
-        return self._new_context().run(self.machine.apply, command, index)
+        # The usual case saves a call, because this runs for each command.
+        context = self._context.copy() if self._decimal is None else self._new_context()
+        return context.run(self.machine.apply, command, index)
 
     def restore(self, parts: Iterable[bytes]) -> object:
         restore: Callable[[Iterable[bytes]], object] = self.machine.restore
