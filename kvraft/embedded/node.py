@@ -634,9 +634,9 @@ class Node(DirectKeys, Generic[M]):
         running = self._member_on_this_loop()
         if running.config.machine is None:
             raise ValueError("cannot submit a command: the node has no state_machine")
-        done: asyncio.Future[Applied | Unavailable]
-        done = asyncio.get_running_loop().create_future()
-        payload = bytes(command) if isinstance(command, bytearray | memoryview) else command
+        assert self._loop is not None, "the node has been started"
+        done: asyncio.Future[Applied | Unavailable] = self._loop.create_future()
+        payload = bytes(command) if isinstance(command, (bytearray, memoryview)) else command
 
         def deliver(outcome: Applied | Unavailable) -> None:
             if not done.done():
