@@ -39,6 +39,7 @@ BENCHMARKS: Final = {
     "starting": "time to start, and to restart with a million keys",
     "replicated": "replicated writes per second, against PySyncObj",
     "machine_snapshot": "the longest submit during the snapshot of a large state machine",
+    "machine_submit": "commands per second of an embedded state machine",
     "capacity": "connections, watchers and keys that one member holds",
     "recovery": "time without writes after the leader is killed; hung and slow disks",
     "proxy": "throughput through a proxy",
