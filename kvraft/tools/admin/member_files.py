@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import chain, count
@@ -16,7 +17,7 @@ from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
 from kvraft.core.storage import PosixFiles, Storage, recover, wal
 from kvraft.core.storage.datadir import Paths, recovered
 from kvraft.errors import KvraftError, Locked
-from kvraft.lib.files import disk_errors, make_dirs, read_at_most
+from kvraft.lib.files import disk_errors, make_dirs, read_at_most, write_all
 from kvraft.lib.system.mounts import MOUNTINFO as _MOUNTINFO
 from kvraft.lib.system.mounts import parse_mounts
 from kvraft.server.bootstrap.process_kind import REPLACED_PREFIX, find_held_lock
@@ -31,6 +32,9 @@ if TYPE_CHECKING:
 MAX_ENV_FILE_BYTES: Final = 1 << 20
 
 ENV_FILE_HELP: Final = "read the member's settings from this file of ETCD_* variables"
+_REPLACED_NAME: Final = re.compile(rf"{REPLACED_PREFIX}[0-9]{{8}}-[0-9]{{6}}(\.[0-9]+)?")
+# The marker holds at most one file name.
+_MAX_MARKER_BYTES: Final = 255
 
 
 class IdsInUse(KvraftError):
@@ -171,36 +175,69 @@ def find_mount(files: PosixFiles, path: str) -> tuple[str, str]:
     return found, kind
 
 
-def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
+def unfinished_move(files: PosixFiles, paths: Paths) -> str:
+    """Return the subdirectory name of an interrupted `move_aside`, if that can be resumed."""
+
+    def names(directory: str) -> set[str]:
+        return set(files.list_dir(directory)) if files.exists(directory) else set()
+
+    with suppress(OSError):
+        name = read_at_most(paths.marker, _MAX_MARKER_BYTES).decode("ascii", "replace")
+        if _REPLACED_NAME.fullmatch(name):
+            targets = {each: f"{each}/{name}" for each in (paths.data, paths.wal)}
+            if _has_attached_wal(files, paths):
+                targets[paths.member] = f"{targets.pop(paths.data)}/member"
+            # Files may have been copied back since, and a rename would overwrite their originals.
+            if not any(names(source) & names(target) for source, target in targets.items()):
+                return name
+    return ""
+
+
+def move_aside(files: PosixFiles, paths: Paths, unfinished: str = "") -> list[str]:
     """Move a stopped member's or proxy's files into new subdirectories, and return those.
 
     The subdirectories are a data directory and its WAL directory. The data directory must be
     marked incomplete, so that no member starts on what an interruption leaves.
+
+    During the move, the marker holds the subdirectories' name, so that a repeated restore can pass
+    it as `unfinished`. Otherwise the log would be split, and its first part would look complete.
     """
     require_stopped(files, paths)
     now = datetime.now(UTC).strftime(f"{REPLACED_PREFIX}%Y%m%d-%H%M%S")
-    name = next(
+    name = unfinished or next(
         name
         for name in (f"{now}.{number}" if number else now for number in count())
         if not (files.exists(f"{paths.data}/{name}") or files.exists(f"{paths.wal}/{name}"))
     )
-    moved, keeps_wal = [], _has_attached_wal(files, paths)
+    _write_marker(files, paths, name)
+    keeps_wal = _has_attached_wal(files, paths)
     kinds = ("proxy",) if keeps_wal else ("member", "proxy")
     with disk_errors(paths.data):
         if found := [kind for kind in kinds if files.exists(f"{paths.data}/{kind}")]:
-            moved.append(_move(files, paths.data, found, f"{paths.data}/{name}"))
+            _move(files, paths.data, found, f"{paths.data}/{name}")
     with disk_errors(paths.wal):
         names = files.list_dir(paths.wal) if files.exists(paths.wal) else []
         if segments := [each for each in sorted(names) if wal.SUFFIX in each]:
-            moved.append(_move(files, paths.wal, segments, f"{paths.wal}/{name}"))
+            _move(files, paths.wal, segments, f"{paths.wal}/{name}")
     if keeps_wal:
         # After the log, which a member would start on. The lock shows a repeated restore that
         # there is more to move.
         with disk_errors(paths.member):
             rest = sorted(set(files.list_dir(paths.member)) - {"wal", "lock"})
             _move(files, paths.member, rest, f"{paths.data}/{name}/member")
-        moved.insert(0, f"{paths.data}/{name}")
-    return list(dict.fromkeys(moved))
+    _write_marker(files, paths, "")
+    targets = dict.fromkeys((f"{paths.data}/{name}", f"{paths.wal}/{name}"))
+    return [target for target in targets if files.exists(target)]
+
+
+def _write_marker(files: PosixFiles, paths: Paths, name: str) -> None:
+    with disk_errors(paths.marker):
+        handle = files.create(paths.marker)
+        try:
+            write_all(files, handle, name.encode())
+            files.sync(handle)
+        finally:
+            files.close(handle)
 
 
 def _has_attached_wal(files: PosixFiles, paths: Paths) -> bool:
@@ -213,11 +250,10 @@ def _has_attached_wal(files: PosixFiles, paths: Paths) -> bool:
     return is_link or find_mount(files, own)[0] == own
 
 
-def _move(files: PosixFiles, directory: str, names: list[str], target: str) -> str:
+def _move(files: PosixFiles, directory: str, names: list[str], target: str) -> None:
     """Move files out of a directory, which may be a mount point, but not to another disk."""
     make_dirs(files, target)
     for name in names:
         files.rename(f"{directory}/{name}", f"{target}/{name}")
     files.sync_dir(target)
     files.sync_dir(directory)
-    return target

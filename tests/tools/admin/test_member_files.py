@@ -91,6 +91,47 @@ def test_repeated_replace_with_a_linked_wal_keeps_all_old_files(restore, run, tm
     assert old <= {path.read_bytes() for path in kept}
 
 
+@pytest.fixture(params=["separate", "linked"])
+def replace_two_segments(request, restore, run, tmp_path):
+    """Replaces a member in `data`, whose log has two segments in `wal`."""
+    data, wal = tmp_path / "data", tmp_path / "wal"
+    restore()
+    (first,) = wal.glob("*.wal")
+    (wal / f"{1:016x}-{99:016x}.wal").write_bytes(first.read_bytes())
+    words = ["restore", tmp_path / "b", "--data-dir", data, "--replace"]
+    if request.param == "linked":
+        (data / "member/wal").symlink_to(wal)
+    else:
+        words += ["--wal-dir", wal]
+    return lambda: run(*words)
+
+
+@pytest.mark.parametrize("renames", range(3))
+def test_repeated_replace_keeps_the_old_files_together(replace_two_segments, tmp_path, renames):
+    with interrupted_after(renames):
+        assert replace_two_segments().code == 1
+    result = replace_two_segments()
+    data, wal = sorted(tmp_path.glob("*/replaced-*"))
+    assert (result.code, data.name, f"files to {data};" in result.err) == (0, wal.name, True)
+    assert [len(list(each)) for each in (data.glob("member/snap/*"), wal.iterdir())] == [1, 2]
+
+
+def test_repeated_replace_overwrites_no_moved_file(replace_two_segments, tmp_path):
+    with interrupted_after(2):
+        replace_two_segments()
+    moved = min(tmp_path.glob("wal/replaced-*/*"))
+    old = moved.read_bytes()
+    (tmp_path / "wal" / moved.name).write_bytes(old + bytes(8))
+    assert replace_two_segments().code == 0
+    assert moved.read_bytes() == old
+
+
+def test_replace_ignores_a_marker_that_names_another_directory(replace_two_segments, tmp_path):
+    (tmp_path / "data/incomplete").write_text("../elsewhere")
+    assert replace_two_segments().code == 0
+    assert not (tmp_path / "elsewhere").exists()
+
+
 @pytest.mark.parametrize("words", [(), ("--replace",)])
 def test_member_without_log_and_snapshot_can_be_restored(restore, run, member, tmp_path, words):
     directories.make(tmp_path / "data")
