@@ -30,9 +30,10 @@ OPTIONS: Final = {
 }
 TURN_S: Final = 0.05
 ROOT: Final = Path(__file__).parents[1]
+# `benchmarks` is imported before the build is on the path, because an older checkout has its own.
 WORKER: Final = (
-    "import asyncio, sys; from benchmarks.machine_submit import take_turns;"
-    " asyncio.run(take_turns(*sys.argv[1:]))"
+    "import asyncio, sys, benchmarks; sys.path.insert(0, sys.argv[1]);"
+    " from benchmarks.machine_submit import take_turns; asyncio.run(take_turns(*sys.argv[2:]))"
 )
 
 
@@ -110,8 +111,8 @@ def measure(name: str, builds: dict[str, Path], turns: int, directory: str) -> d
         for side, build in builds.items():
             data = tempfile.TemporaryDirectory(prefix="bench-machine-", dir=directory)
             worker = subprocess.Popen(
-                [sys.executable, "-P", "-c", WORKER, name, stack.enter_context(data)],
-                env={**os.environ, "PYTHONPATH": f"{build}{os.pathsep}{ROOT}"},
+                [sys.executable, "-P", "-c", WORKER, build, name, stack.enter_context(data)],
+                env={**os.environ, "PYTHONPATH": str(ROOT)},
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
