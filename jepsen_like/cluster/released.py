@@ -26,6 +26,7 @@ RELEASES: Final = {
     "0.10.0": "7079b055",
     "0.11.0": "c2526df0",
     "0.12.0": "95761289",
+    "0.13.0": "ff34a200",
 }
 """The commit of each release, oldest first."""
 WITHOUT_V3: Final = tuple(RELEASES.values())[:3]
