@@ -140,7 +140,9 @@ def mark_incomplete(files: PosixFiles, data_dir: str) -> Iterator[None]:
             # `make_dirs` would sync the new directory before the marker exists. A kill during that
             # sync would leave the directory without a marker.
             files.make_dir(paths.data)
-        files.close(files.create(paths.marker))
+        # An existing marker may name the directory of an interrupted `restore --replace`.
+        if not was_marked:
+            files.close(files.create(paths.marker))
         files.sync_dir(paths.data)
         make_dirs(files, paths.data)
     try:

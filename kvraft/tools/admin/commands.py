@@ -482,10 +482,8 @@ def _restore(
         )
         if has_member:
             member_files.check_new_ids(files, paths, restored.identity)
-            # This comes first, because marking the directory empties an earlier marker.
-            unfinished = member_files.unfinished_move(files, paths)
             marker.enter_context(mark_incomplete(files, flags.data_dir))
-            moved = member_files.move_aside(files, paths, unfinished)
+            moved = member_files.move_aside(files, paths)
         remarks = new_cluster.restore(
             files, verified, restored, flags.data_dir, flags.wal_dir, has_force_flag
         )

@@ -175,7 +175,7 @@ def find_mount(files: PosixFiles, path: str) -> tuple[str, str]:
     return found, kind
 
 
-def unfinished_move(files: PosixFiles, paths: Paths) -> str:
+def _unfinished_move(files: PosixFiles, paths: Paths) -> str:
     """Return the subdirectory name of an interrupted `move_aside`, if that can be resumed."""
 
     def names(directory: str) -> set[str]:
@@ -187,29 +187,26 @@ def unfinished_move(files: PosixFiles, paths: Paths) -> str:
             targets = {each: f"{each}/{name}" for each in (paths.data, paths.wal)}
             if _has_attached_wal(files, paths):
                 targets[paths.member] = f"{targets.pop(paths.data)}/member"
+            # The name is known to be durable only once the move has begun.
+            if not any(map(files.exists, targets.values())):
+                return ""
             # Files may have been copied back since, and a rename would overwrite their originals.
             if not any(names(source) & names(target) for source, target in targets.items()):
                 return name
     return ""
 
 
-def move_aside(files: PosixFiles, paths: Paths, unfinished: str = "") -> list[str]:
+def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
     """Move a stopped member's or proxy's files into new subdirectories, and return those.
 
     The subdirectories are a data directory and its WAL directory. The data directory must be
     marked incomplete, so that no member starts on what an interruption leaves.
 
-    During the move, the marker holds the subdirectories' name, so that a repeated restore can pass
-    it as `unfinished`. Otherwise the log would be split, and its first part would look complete.
+    During the move, the marker holds the subdirectories' name, so that a repeated restore
+    resumes there. Otherwise the log would be split, and its first part would look complete.
     """
     require_stopped(files, paths)
-    now = datetime.now(UTC).strftime(f"{REPLACED_PREFIX}%Y%m%d-%H%M%S")
-    name = unfinished or next(
-        name
-        for name in (f"{now}.{number}" if number else now for number in count())
-        if not (files.exists(f"{paths.data}/{name}") or files.exists(f"{paths.wal}/{name}"))
-    )
-    _write_marker(files, paths, name)
+    name = _unfinished_move(files, paths) or _begin_move(files, paths)
     keeps_wal = _has_attached_wal(files, paths)
     kinds = ("proxy",) if keeps_wal else ("member", "proxy")
     with disk_errors(paths.data):
@@ -228,6 +225,18 @@ def move_aside(files: PosixFiles, paths: Paths, unfinished: str = "") -> list[st
     _write_marker(files, paths, "")
     targets = dict.fromkeys((f"{paths.data}/{name}", f"{paths.wal}/{name}"))
     return [target for target in targets if files.exists(target)]
+
+
+def _begin_move(files: PosixFiles, paths: Paths) -> str:
+    """Choose an unused name for the subdirectories, and record it in the marker."""
+    now = datetime.now(UTC).strftime(f"{REPLACED_PREFIX}%Y%m%d-%H%M%S")
+    name = next(
+        name
+        for name in (f"{now}.{number}" if number else now for number in count())
+        if not (files.exists(f"{paths.data}/{name}") or files.exists(f"{paths.wal}/{name}"))
+    )
+    _write_marker(files, paths, name)
+    return name
 
 
 def _write_marker(files: PosixFiles, paths: Paths, name: str) -> None:

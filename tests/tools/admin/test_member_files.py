@@ -116,6 +116,23 @@ def test_repeated_replace_keeps_the_old_files_together(replace_two_segments, tmp
     assert [len(list(each)) for each in (data.glob("member/snap/*"), wal.iterdir())] == [1, 2]
 
 
+def test_second_interruption_does_not_split_the_old_log(replace_two_segments, tmp_path):
+    create = PosixFiles.create
+
+    def truncate_and_stop(files, path):
+        files.close(create(files, path))
+        raise KeyboardInterrupt
+
+    while not list(tmp_path.glob("wal/replaced-*/*")):
+        with interrupted_after(1):
+            assert replace_two_segments().code == 1
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(PosixFiles, "create", truncate_and_stop)
+        assert replace_two_segments().code == 1
+    assert replace_two_segments().code == 0
+    assert [len(list(wal.iterdir())) for wal in tmp_path.glob("wal/replaced-*")] == [2]
+
+
 def test_repeated_replace_overwrites_no_moved_file(replace_two_segments, tmp_path):
     with interrupted_after(2):
         replace_two_segments()
