@@ -57,8 +57,33 @@ class StoreSummary(NamedTuple):
     digest: bytes  # equal for equal stores
 
 
+class NoMachine:
+    """Stands in for an application's state machine, whose code the tools do not have.
+
+    Commands change no key, so every tool skips them. Detach it before the store is saved, or the
+    snapshot would hold an empty state for the machine.
+    """
+
+    def __init__(self) -> None:
+        # `skipped` names the first snapshot or entry that needed the machine, if any did.
+        self.skipped = ""
+
+    def apply(self, command: bytes, index: int) -> None:
+        self.skipped = self.skipped or f"entry {index} of the log"
+
+    def snapshot(self) -> Iterable[bytes]:
+        return ()
+
+    def restore(self, parts: Iterable[bytes]) -> None:
+        self.skipped = self.skipped or "the snapshot"
+
+
 def replay(
-    recovered: Recovered, store: Store, commit: int, log_reader: LogReader | None = None
+    recovered: Recovered,
+    store: Store,
+    commit: int,
+    log_reader: LogReader | None = None,
+    machine: NoMachine | None = None,
 ) -> Replica:
     """Apply the log to the store of its snapshot, up to an index that the log reaches.
 
@@ -73,6 +98,7 @@ def replay(
         1,
         recovered._replace(hard_state=hard_state),
         store,
+        machine,
     )
     while replica.applied_index < commit:
         work = replica.take_work()

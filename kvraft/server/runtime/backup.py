@@ -26,7 +26,13 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
-from kvraft.server.bootstrap.replay import apply_next, committed_index, last_index, replay
+from kvraft.server.bootstrap.replay import (
+    NoMachine,
+    apply_next,
+    committed_index,
+    last_index,
+    replay,
+)
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
@@ -99,6 +105,8 @@ class DataDirState(NamedTuple):
     replica: Replica
     # This many entries follow the last applied entry. They may or may not be committed.
     uncertain_entries: int
+    # `machine.skipped` shows whether the replica lacks the state of an application's machine.
+    machine: NoMachine
 
 
 def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
@@ -114,7 +122,9 @@ def apply_uncertain_entries(state: DataDirState) -> None:
 
     The commit index on disk lags behind, so these entries may be acknowledged writes.
     """
+    state.replica.store.attach(state.machine)
     apply_next(state.replica, [])
+    state.replica.store.attach(None)
 
 
 def write_backup(identity: Identity, replica: Replica, output: OutputFile) -> None:
@@ -222,5 +232,7 @@ def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDir
         )
         store = Store.restore(chunks)
     commit = committed_index(recovered, store, log_reader)
-    replica = replay(recovered, store, commit, log_reader)
-    return DataDirState(recovered, replica, last_index(recovered) - commit)
+    machine = NoMachine()
+    replica = replay(recovered, store, commit, log_reader, machine)
+    store.attach(None)
+    return DataDirState(recovered, replica, last_index(recovered) - commit, machine)

@@ -18,6 +18,7 @@ from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.store import Store
+from kvraft.errors import ForeignData
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.output_file import OutputError, OutputFile
 from kvraft.server.runtime.backup import (
@@ -238,6 +239,12 @@ def _latest_state(flags: argparse.Namespace) -> tuple[Identity, Replica, list[st
     """Replay the whole log of a data directory; also return notes for the user."""
     found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
     apply_uncertain_entries(found)
+    if found.machine.skipped:
+        raise ForeignData(
+            f"cannot back up {flags.data_dir} to a file: {found.machine.skipped} belongs to an"
+            " application's state machine; back up the running node with --endpoint (and --local if"
+            " it has no quorum), or stop the node and copy its data and WAL directories"
+        )
     note = (
         f"included the last {found.uncertain_entries} of the log's entries, which may be"
         " unacknowledged"

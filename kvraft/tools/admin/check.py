@@ -23,6 +23,7 @@ from kvraft.core.replica import quota
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.datadir import Paths
+from kvraft.core.store.machine import MachineMissing
 from kvraft.errors import StorageError, drop_tracebacks
 from kvraft.lib.files import DIRECTORY_MODE, parent
 from kvraft.lib.http.slots import connection_cap
@@ -652,7 +653,10 @@ def _check_member_data(
         yield warning(f"{text}.")
     # A running member may share its memory limit with this process.
     if settings.enable_v3 or not is_running:
-        replica = open_directory(files, settings.data_dir, settings.wal_dir).replica
+        state = open_directory(files, settings.data_dir, settings.wal_dir)
+        if state.machine.skipped:
+            raise MachineMissing(state.machine.skipped)
+        replica = state.replica
         yield from _check_quotas(replica.store, settings)
         if settings.enable_v3:
             yield from _check_auth(replica.store, settings.disable_v2)

@@ -23,7 +23,6 @@ from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
 from kvraft.server.runtime.backup import (
-    DataDirState,
     apply_uncertain_entries,
     mark_incomplete,
     open_directory,
@@ -43,7 +42,6 @@ from kvraft.tools.admin.cli import (
 )
 from kvraft.tools.admin.content_hash import content_hash
 from kvraft.tools.admin.force_command import force_new_cluster
-from kvraft.tools.admin.retained_log import NoMachine
 from kvraft.tools.admin.undo_commands import log, restore_keys
 
 if TYPE_CHECKING:
@@ -295,7 +293,10 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
             *_summary_rows(summarize_store(replica.store), replica.store.v3),
         ]
     )
-    _print_table([("content", _content_of_whole_log(state))])
+    if state.machine.skipped:
+        found.remarks.append("no hash covers the application's state machine")
+    apply_uncertain_entries(state)
+    _print_table([("content", content_hash(replica.store))])
     for remark in found.remarks:
         print_line(f"note: {remark}")
     if state.uncertain_entries:
@@ -314,14 +315,6 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         f"cluster now; then run kvraftctl member remove {member}, move the contents of {path} "
         "aside, and add the member again. If it is the only member, restore the backup instead"
     )
-
-
-def _content_of_whole_log(state: DataDirState) -> str:
-    """Return the content hash that a backup of the directory would have. Advances the replica."""
-    # The remaining entries may hold an application's first command, which changes no key.
-    state.replica.store.attach(NoMachine())
-    apply_uncertain_entries(state)
-    return content_hash(state.replica.store)
 
 
 def _verify_etcd(path: str, wal_dir: str | None) -> int:

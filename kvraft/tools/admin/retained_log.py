@@ -20,7 +20,13 @@ from kvraft.core.storage.backups import open_state
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, KvraftError
-from kvraft.server.bootstrap.replay import apply_next, committed_index, last_index, replay
+from kvraft.server.bootstrap.replay import (
+    NoMachine,
+    apply_next,
+    committed_index,
+    last_index,
+    replay,
+)
 from kvraft.tools.admin.entry_times import (
     MAX_CLOCK_SKEW,
     Batch,
@@ -43,22 +49,6 @@ _UNIX_TIMES: Final = range(10**9, 10**10)  # in seconds, from 2001 to 2286
 
 class NotRetained(KvraftError):
     """A moment is outside the retained log; the message names the moments that are available."""
-
-
-class NoMachine:
-    """Stands in for an application's state machine, whose code the tools do not have."""
-
-    def __init__(self) -> None:
-        self.is_needed = False
-
-    def apply(self, command: bytes, index: int) -> None:
-        self.is_needed = True
-
-    def snapshot(self) -> Iterable[bytes]:
-        return ()
-
-    def restore(self, parts: Iterable[bytes]) -> None:
-        self.is_needed = True
 
 
 class RetainedLog:
@@ -118,7 +108,7 @@ class RetainedLog:
             apply_next(replica, batch.entries)
             _reclaim(replica.store)
         replica.store.attach(None)
-        return replica, self._machine.is_needed
+        return replica, bool(self._machine.skipped)
 
     def covers(self, index: int) -> bool:
         """True if `state_at` can reach this index."""
@@ -300,11 +290,7 @@ class RetainedLog:
             finally:
                 state.close()
             recovered = recovered._replace(hard_state=HardState(meta.term, 0, base), snapshot=meta)
-        store.attach(self._machine)
-        replica = replay(recovered, store, base)
-        # Creating the replica has detached the state machine from the store, so attach it again.
-        store.attach(self._machine)
-        return replica
+        return replay(recovered, store, base, machine=self._machine)
 
     def _with_replica(self, batches: Iterable[Batch]) -> Iterator[tuple[Replica, Batch]]:
         replica = None

@@ -102,6 +102,11 @@ def test_valid_settings_pass_without_creating_files(place):
     assert os.listdir(place.directory) == []
 
 
+def test_server_cannot_start_on_the_data_of_a_state_machine(place):
+    place.create_member(Request(Op.COMMAND, b"", b"command"))
+    assert "cannot apply entry 2 " in _only_finding(ERROR, _examine(place), "state machine")
+
+
 def test_log_files_are_checked_but_not_created(place):
     bad = f"{place.directory}/missing/log", str(place.directory)
     found = _examine(place, f"--log-outputs=stdout,{place.directory}/log,{','.join(bad)}")

@@ -27,7 +27,7 @@ from kvraft.lib.program.process import StartRefused
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initial_state import open_member
-from kvraft.server.bootstrap.replay import last_index, summarize_store
+from kvraft.server.bootstrap.replay import NoMachine, last_index, summarize_store
 from kvraft.server.runtime import backup
 from kvraft.tools.admin import commands as tools
 from kvraft.tools.admin import new_cluster
@@ -37,6 +37,7 @@ from tests.server.transport.authority import Authority
 from tests.support.admin import THREE, URLS, flipped, row, store_of
 from tests.support.scripted import Stub, breaks, by_path, http_response, responds, sends
 from tests.support.sockets import closed_url
+from tests.tools.admin.recorded import RecordedCluster
 
 # --- the command lines ----------------------------------------------------------------------
 
@@ -177,12 +178,25 @@ def test_raft_index_has_the_term_of_the_last_entry(run, tmp_path, layout):
     assert (row(shown, "raft index"), row(shown, "term")) == ("18 of term 2", "7, voted for 1")
 
 
-def test_verify_needs_no_state_machine_for_an_uncommitted_command(run, tmp_path):
-    directories.make(tmp_path / "d", member_count=3)
-    before = row(run("verify", tmp_path / "d").out, "content")
-    append(tmp_path / "d", Request(Op.COMMAND, b"", b"command"))
-    shown = run("verify", tmp_path / "d")
-    assert (shown.code, row(shown.out, "content")) == (0, before)
+@pytest.mark.parametrize("place", ["log", "snapshot", "uncommitted entry"])
+def test_directory_with_a_state_machine_is_verified_but_not_saved(run, tmp_path, place):
+    machines = {number: NoMachine() for number in (1, 2, 3)}
+    with contextlib.closing(RecordedCluster(tmp_path / "d", 3, machines)) as cluster:
+        cluster.v2(Op.SET, b"/key")
+        before = run("verify", cluster.path).out
+        if place == "uncommitted entry":
+            cluster.isolate(1)
+        cluster.v2(Op.COMMAND, b"", b"command")
+        # This write records the command's commit on the disk.
+        cluster.v2(Op.SET, b"/key")
+        if place == "snapshot":
+            cluster.snapshot()
+    shown = run("verify", cluster.path)
+    assert (shown.code, row(shown.out, "content")) == (0, row(before, "content"))
+    assert "state machine" not in before
+    assert ("no hash covers" in shown.out) == (place != "uncommitted entry")
+    saved = run("backup", "--data-dir", cluster.path, "--out", tmp_path / "b")
+    assert (saved.code, "--endpoint" in saved.err, (tmp_path / "b").exists()) == (1, True, False)
 
 
 def test_verify_rejects_missing_and_unrelated_files(run, tmp_path):
