@@ -42,6 +42,7 @@ from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
     cluster_mismatch_warning,
+    delete_bootstrap_files,
     load_data,
     open_member,
     reconcile,
@@ -138,6 +139,7 @@ def _opened_member(
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
+        delete_bootstrap_files(files, data_dir)
         start = next_start(files, data_dir, int(time.time()))
     except BaseException:
         storage.close()

@@ -32,6 +32,7 @@ from kvraft.server.bootstrap.discovery_client import (
     RequestRejected,
     ServiceUnreachable,
 )
+from kvraft.server.bootstrap.discovery_receipt import Receipt
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
 
 # The pause between retries doubles up to this limit, so that a member soon notices when the
@@ -67,19 +68,21 @@ async def join_cluster(
     peer_urls: Sequence[str],
     *,
     data_dir: str = "",
+    receipt: Receipt | None = None,
     timing: Timing | None = None,
 ) -> str:
     """Register under the token `url`, wait for the other members, and return `name=url,...`.
 
     `proxy` is an HTTP forward proxy, or empty; `data_dir` appears in the advice of an error. Raises
-    ClusterFull, DuplicateId or DiscoveryFailed, whose `lines` are for the operator.
+    ClusterFull, DuplicateId or DiscoveryFailed, whose `lines` are for the operator, or the
+    StorageError of `receipt`.
     """
     own = ids.format_id(member_id)
     value = ",".join(f"{name}={peer_url}" for peer_url in sorted(peer_urls))
     timing = timing or Timing()
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
-            members = await _Discovery(client, own, timing).join(value)
+            members = await _Discovery(client, own, timing).join(value, receipt)
         cluster = _parse_registrations(members)
     except _NoFreeSlot:
         raise errors.ClusterFull(url) from None
@@ -143,17 +146,32 @@ class _Discovery:
         self._sleep = timing.sleep
         self._retries = 0
 
-    async def join(self, value: str) -> tuple[Registration, ...]:
-        """Register this member if a slot is free, and wait for all members."""
-        self._require_slot(await self._read_token())
+    async def join(self, value: str, receipt: Receipt | None) -> tuple[Registration, ...]:
+        """Register this member, unless an earlier start did, and wait for all members."""
+        state = await self._read_token()
+        self._require_slot(state)
+        own = next((r for r in state.listing.registrations if r.id_hex == self._own_id_hex), None)
+        if (
+            receipt
+            and own
+            and own.value == value
+            and receipt.matches(own.id_hex, own.created_index)
+        ):
+            _log.log(logs.NOTICE, "resuming with the registration of an earlier start")
+        else:
+            await self._register(value, receipt)
+        return await self.wait_for_members()
+
+    async def _register(self, value: str, receipt: Receipt | None) -> None:
         index = await self._client.register(self._own_id_hex, value)
+        if receipt:
+            receipt.save(self._own_id_hex, index)
         try:
             await self._client.wait_for_own(self._own_id_hex, index)
         except RequestFailed as failure:
             # The registration exists, and giving up would waste its slot. The next check detects an
             # unusable service, and retries.
             _log.warning("could not confirm the registration: %s", failure.text)
-        return await self.wait_for_members()
 
     async def wait_for_members(self) -> tuple[Registration, ...]:
         """Wait until all slots are taken, however often the service is unreachable."""

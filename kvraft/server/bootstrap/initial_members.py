@@ -17,10 +17,13 @@ from kvraft.server.bootstrap.settings import parse_cluster
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from kvraft.server.bootstrap.discovery_receipt import Receipt
     from kvraft.server.bootstrap.settings import ServerSettings
 
 
-async def with_initial_members(settings: ServerSettings) -> ServerSettings:
+async def with_initial_members(
+    settings: ServerSettings, receipt: Receipt | None = None
+) -> ServerSettings:
     """Return the settings with `initial_cluster` set. Raises StartRefused or ClusterFull.
 
     With discovery, this registers the member and waits indefinitely for all others.
@@ -39,6 +42,7 @@ async def with_initial_members(settings: ServerSettings) -> ServerSettings:
                 own_id,
                 urls,
                 data_dir=settings.data_dir,
+                receipt=receipt,
             )
         except ClusterFull:
             raise

@@ -30,6 +30,8 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.server.bootstrap import limits, process_kind, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.discovery_errors import ClusterFull
+from kvraft.server.bootstrap.discovery_receipt import Receipt
 from kvraft.server.bootstrap.initial_members import with_initial_members
 from kvraft.server.bootstrap.retention import RETENTION_ADVICE, retained_snapshots
 
@@ -134,7 +136,7 @@ async def _open(
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
-        _delete_seed(files, settings.data_dir)
+        delete_bootstrap_files(files, settings.data_dir)
         opened = OpenedMember(
             storage, recovered, store, 0, initial_member_ids, known_members, follow_up
         )
@@ -160,13 +162,14 @@ def _with_own_urls(settings: ServerSettings, opened: OpenedMember) -> OpenedMemb
     return opened._replace(known_members=(*opened.known_members, own))
 
 
-def _delete_seed(files: Files, data_dir: str) -> None:
-    """Ensure that a member that loses its log cannot propose the same ID again."""
-    path = posixpath.join(data_dir, process_kind.SEED_FILE)
-    with disk_errors(path):
-        if files.exists(path):
-            files.remove(path)
-            files.sync_dir(data_dir)
+def delete_bootstrap_files(files: Files, data_dir: str) -> None:
+    """Ensure that a member that loses its log cannot bootstrap with the same ID again."""
+    for name in (process_kind.SEED_FILE, process_kind.RECEIPT_FILE):
+        path = posixpath.join(data_dir, name)
+        with disk_errors(path):
+            if files.exists(path):
+                files.remove(path)
+                files.sync_dir(data_dir)
 
 
 # --- a restarting member --------------------------------------------------------------------
@@ -400,14 +403,19 @@ async def _create_cluster(
     files: Files, settings: ServerSettings, context: ContextSource
 ) -> _OpenedStorage:
     """Bootstrap a member of a new cluster, unless its peers have seen it before."""
-    settings = await with_initial_members(settings)
+    receipt = Receipt(files, settings.data_dir)
+    try:
+        settings = await with_initial_members(settings, receipt)
+    except ClusterFull:
+        delete_bootstrap_files(files, settings.data_dir)
+        raise
     await asyncio.to_thread(server_settings.check_new_cluster, settings)
     cluster = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
     own_id = cluster.identity.member_id
     others = [url for one in cluster.members if one.id != own_id for url in one.peer_urls]
-    if settings.discovery:
+    if settings.discovery and not receipt.existed:
         # Do not ask the peers whether this member has run before: the discovery service rejects a
         # repeated registration, and the peers may not be up yet.
         others = []
@@ -417,6 +425,8 @@ async def _create_cluster(
         from kvraft.server.bootstrap import running_cluster
 
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
+            # Otherwise the receipt would admit another attempt while the peers are down.
+            delete_bootstrap_files(files, settings.data_dir)
             raise start_refused(str(seen.data_lost(own_id)))
     return _bootstrap(files, settings, cluster)
 

@@ -22,11 +22,12 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
 
 SEED_FILE: Final = "bootstrap-seed"  # see `rendezvous.py`
+RECEIPT_FILE: Final = "discovery-receipt"  # see `discovery_receipt.py`
 # `kvraft restore --replace` moves the old data aside under a name with this prefix.
 REPLACED_PREFIX: Final = "replaced-"
 _PROBE_FILE: Final = ".touch"
 # Other names that a data directory may contain: created by mkfs, or by kvraft.
-_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE, SEED_FILE))
+_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE, SEED_FILE, RECEIPT_FILE))
 
 
 class ProcessKind(Enum):

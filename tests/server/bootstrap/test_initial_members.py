@@ -49,7 +49,8 @@ async def test_discovery_provides_the_initial_cluster_and_token(monkeypatch):
     assert found.initial_cluster == {"a": ("http://a:1",), "b": ("http://b:1",)}
     assert found.initial_cluster_token == URL
     own_id = ids.member_id(("http://a:1",), URL)
-    assert call.arguments == ((URL, "p:1", "a", own_id, ("http://a:1",)), {"data_dir": "/d"})
+    named = {"data_dir": "/d", "receipt": None}
+    assert call.arguments == ((URL, "p:1", "a", own_id, ("http://a:1",)), named)
 
 
 async def test_discovery_errors_fail_startup(monkeypatch):
