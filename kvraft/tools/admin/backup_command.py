@@ -29,7 +29,7 @@ from kvraft.server.runtime.backup import (
     retry_on_corruption,
     write_backup,
 )
-from kvraft.tools.admin import new_cluster
+from kvraft.tools.admin import member_files, new_cluster
 from kvraft.tools.admin.cli import (
     CONNECTION_FLAGS,
     add_moment,
@@ -113,7 +113,7 @@ def backup(argv: list[str]) -> int:
         "--local", action="store_true", help="save the member's local state, without a quorum"
     )
     parser.add_argument("--data-dir", help="read this data directory instead of an endpoint")
-    parser.add_argument("--wal-dir", help="WAL directory of --data-dir, if separate")
+    member_files.add_wal_flags(parser, "--data-dir")
     add_moment(
         parser, "--until", "save --data-dir as it was after this raft index, or at this time"
     )
@@ -139,6 +139,8 @@ def backup(argv: list[str]) -> int:
         parser.error("specify either --out FILE or --backup-dir DIR")
     if flags.backup_dir and not flags.data_dir:
         parser.error("--backup-dir requires --data-dir")
+    if flags.env_file is not None and not flags.data_dir:
+        parser.error("--env-file requires --data-dir")
     if flags.format == "etcd" and flags.backup_dir:
         parser.error("--format etcd requires --out FILE")
     if flags.until is not None and flags.before is not None:
@@ -152,6 +154,7 @@ def backup(argv: list[str]) -> int:
         return run_reporting_errors(lambda: _convert_backup(flags))
     if flags.data_dir is None:
         return run_reporting_errors(lambda: _backup_online(parser, flags, argv))
+    member_files.resolve_wal_dir(parser, flags, flags.data_dir)
     if flags.backup_dir:
         return run_reporting_errors(lambda: _backup_directory(flags))
     return run_reporting_errors(lambda: _backup_offline(flags))

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles, Storage, datadir_status
+from kvraft.core.storage import Identity, PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.storage.datadir import Paths
 from kvraft.errors import Corrupt, ForeignData
@@ -56,7 +56,7 @@ Check the integrity of a backup, a snapshot or a data directory, of kvraft or et
 summary. Nothing is modified, so the member may be running.
 
     kvraft verify /backup/monday.backup
-    kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
+    kvraft verify /var/lib/kvraft --env-file /etc/kvraft/kvraft.env
     kvraft verify /var/lib/etcd/default
     kvraft verify snapshot.db
 
@@ -104,9 +104,10 @@ _MEMBER_VARIABLES: Final = tuple(
 def verify(argv: list[str]) -> int:
     parser = new_parser("verify", _VERIFY_HELP)
     parser.add_argument("path", metavar="FILE|DIR")
-    parser.add_argument("--wal-dir", help="WAL directory of DIR, if separate")
+    member_files.add_wal_flags(parser, "DIR")
     flags = parser.parse_args(argv)
     if PosixFiles().is_dir(flags.path):
+        member_files.resolve_wal_dir(parser, flags, flags.path)
         return run_reporting_errors(lambda: _verify_directory(flags.path, flags.wal_dir))
     return run_reporting_errors(lambda: _verify_file(flags.path))
 
@@ -480,12 +481,8 @@ def _restore(
         remarks = new_cluster.restore(
             files, verified, restored, flags.data_dir, flags.wal_dir, has_force_flag
         )
-    remarks += [
-        f"moved the previous files to {path}; keep them until you have checked the restored keys"
-        for path in moved
-    ]
-    if flags.replace and not moved:
-        remarks.append(f"nothing was replaced, because {paths.data} had no member")
+    if flags.replace:
+        remarks += _replacement_remarks(files, paths, moved, restored.identity)
     if files.exists(f"{paths.data}/proxy"):
         remarks.append(f"remove {paths.data}/proxy, or the member will refuse to start")
     _print_remarks(remarks + notes, etcd)
@@ -505,6 +502,18 @@ def _restore(
     )
     _print_next_steps(flags, settings, configured, verified, previous)
     return 0
+
+
+def _replacement_remarks(
+    files: PosixFiles, paths: Paths, moved: list[str], restored: Identity
+) -> list[str]:
+    remarks = [
+        f"moved the previous files to {path}; keep them until you have checked the restored keys"
+        for path in moved
+    ] or [f"nothing was replaced, because {paths.data} had no member"]
+    if command := member_files.verify_command(files, paths, restored):
+        remarks.append(f"to check the previous files, run: {command}")
+    return remarks
 
 
 def _print_remarks(remarks: list[str], etcd: Imported | None) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import sys
@@ -11,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles, Storage, recover
+from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import Paths
 from kvraft.lib.quoting import one_line
 from kvraft.server.bootstrap import settings as server_settings
@@ -56,24 +55,9 @@ def force_new_cluster(argv: list[str]) -> int:
     if settings.wal_dir and "wal-dir" in settings.from_environment:
         # A data directory in the settings file has been compared above.
         configured = "" if "ETCD_DATA_DIR" in variables else environ.get("ETCD_DATA_DIR", "")
-        _check_wal_variable(parser, Paths.of(settings.data_dir, settings.wal_dir), configured)
+        paths = Paths.of(settings.data_dir, settings.wal_dir)
+        member_files.check_wal_variable(parser, paths, configured)
     return run_reporting_errors(partial(_force, settings))
-
-
-def _check_wal_variable(parser: argparse.ArgumentParser, paths: Paths, configured_dir: str) -> None:
-    """Reject ETCD_WAL_DIR for what may be a copy: forcing would change the original's log."""
-    files, own_wal = PosixFiles(), Paths.of(paths.data, None).wal
-    real_path = files.real_path
-    if configured_dir and real_path(configured_dir) != real_path(paths.data):
-        reason = f"{paths.data} is not ETCD_DATA_DIR ({configured_dir})"
-    elif real_path(own_wal) != real_path(paths.wal) and recover.log_identity(files, own_wal):
-        reason = f"{paths.data} has its own log in {own_wal}"
-    else:
-        return
-    parser.error(
-        f"cannot use ETCD_WAL_DIR ({paths.wal}), because {reason}; specify this data directory's"
-        " log with --wal-dir"
-    )
 
 
 def _force(settings: server_settings.ServerSettings) -> int:

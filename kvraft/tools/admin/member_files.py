@@ -1,4 +1,4 @@
-"""The settings and directories of the member that `restore` or `force-new-cluster` works on.
+"""The settings and directories of the member that an operator's command works on.
 
 These commands usually run as root, beside a service that has its own user and settings file.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 import posixpath
 import re
+import shlex
+import sys
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import chain, count
@@ -20,8 +22,10 @@ from kvraft.errors import KvraftError, Locked
 from kvraft.lib.files import disk_errors, make_dirs, read_at_most, write_all
 from kvraft.lib.system.mounts import MOUNTINFO as _MOUNTINFO
 from kvraft.lib.system.mounts import parse_mounts
+from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.process_kind import REPLACED_PREFIX, find_held_lock
 from kvraft.server.bootstrap.replica_builder import evicted_configs
+from kvraft.tools.admin.cli import print_error
 
 if TYPE_CHECKING:
     import argparse
@@ -32,6 +36,9 @@ if TYPE_CHECKING:
 MAX_ENV_FILE_BYTES: Final = 1 << 20
 
 ENV_FILE_HELP: Final = "read the member's settings from this file of ETCD_* variables"
+# kvraft.service sets this data directory, so its settings file usually names none.
+SERVICE_DATA_DIR: Final = "/var/lib/kvraft"
+_DIRECTORY_VARIABLES: Final = ("ETCD_DATA_DIR", "ETCD_WAL_DIR", "ETCD_CONFIG_FILE")
 _REPLACED_NAME: Final = re.compile(rf"{REPLACED_PREFIX}[0-9]{{8}}-[0-9]{{6}}(\.[0-9]+)?")
 # The marker holds at most one file name.
 _MAX_MARKER_BYTES: Final = 255
@@ -70,6 +77,69 @@ def check_data_dir(parser: argparse.ArgumentParser, flag: str | None, configured
             f"the member's settings have the data directory {configured}, not {flag}; omit"
             " --data-dir, or change the settings"
         )
+
+
+def add_wal_flags(parser: argparse.ArgumentParser, data_dir_name: str) -> None:
+    """Add the flags that `resolve_wal_dir` reads."""
+    parser.add_argument("--wal-dir", help=f"WAL directory of {data_dir_name}, if separate")
+    parser.add_argument(
+        "--env-file", metavar="FILE", help="take --wal-dir from this file of ETCD_* variables"
+    )
+
+
+def resolve_wal_dir(
+    parser: argparse.ArgumentParser, flags: argparse.Namespace, data_dir: str
+) -> None:
+    """Set `flags.wal_dir` from --env-file, unless it was given. A copy is a usage error."""
+    if flags.env_file is None:
+        return
+    variables = read_env_file(parser, flags.env_file)
+    member = server_settings.parse(
+        [], {name: variables[name] for name in _DIRECTORY_VARIABLES if name in variables}
+    )
+    if isinstance(member, server_settings.Exit):
+        parser.exit(server_settings.report(member, sys.stdout, sys.stderr))
+    if flags.wal_dir or not member.wal_dir:
+        return
+    configured = member.data_dir if "data-dir" in member.given else _implied_data_dir(data_dir)
+    for path in filter(None, (member.wal_dir, configured)):
+        if not path.startswith("/"):
+            parser.error(f"{flags.env_file} has the relative path {path}; add --wal-dir")
+    check_wal_variable(parser, Paths.of(data_dir, member.wal_dir), configured)
+    if not configured:
+        print_error(
+            f"warning: {flags.env_file} lacks ETCD_DATA_DIR, so the log in {member.wal_dir} may"
+            f" belong to another directory; if {data_dir} is a copy, specify its log with --wal-dir"
+        )
+    flags.wal_dir = member.wal_dir
+
+
+def _implied_data_dir(data_dir: str) -> str:
+    """Return the data directory of a member whose settings name only its WAL; empty if unknown."""
+    files, service = PosixFiles(), Paths.of(SERVICE_DATA_DIR, None)
+    above, name = posixpath.split(files.real_path(data_dir))
+    if name.startswith(REPLACED_PREFIX):
+        return above
+    with suppress(OSError):
+        if files.exists(service.member) and not recover.log_identity(files, service.wal):
+            return service.data
+    return ""
+
+
+def check_wal_variable(parser: argparse.ArgumentParser, paths: Paths, configured_dir: str) -> None:
+    """Reject ETCD_WAL_DIR for what may be a copy, because it selects the original's log."""
+    files, own_wal = PosixFiles(), Paths.of(paths.data, None).wal
+    real_path = files.real_path
+    if configured_dir and real_path(configured_dir) != real_path(paths.data):
+        reason = f"{paths.data} is not ETCD_DATA_DIR ({configured_dir})"
+    elif real_path(own_wal) != real_path(paths.wal) and recover.log_identity(files, own_wal):
+        reason = f"{paths.data} has its own log in {own_wal}"
+    else:
+        return
+    parser.error(
+        f"cannot use ETCD_WAL_DIR ({paths.wal}), because {reason}; specify this data directory's"
+        " log with --wal-dir"
+    )
 
 
 def files_for(data_dir: str) -> PosixFiles:
@@ -225,6 +295,25 @@ def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
     _write_marker(files, paths, "")
     targets = dict.fromkeys((f"{paths.data}/{name}", f"{paths.wal}/{name}"))
     return [target for target in targets if files.exists(target)]
+
+
+def verify_command(files: PosixFiles, paths: Paths, restored: Identity) -> str:
+    """Return the command that verifies the latest replaced member; empty if there is none.
+
+    A repeated restore has also moved the files of its earlier attempts, which have the `restored`
+    IDs or no log. The member before those attempts takes precedence.
+    """
+    names: list[str] = []
+    with suppress(OSError):
+        names = files.list_dir(paths.data)
+    found = []
+    for name in filter(_REPLACED_NAME.fullmatch, names):
+        old, old_wal = Paths.of(f"{paths.data}/{name}", None), f"{paths.wal}/{name}"
+        for wal_dir, words in ((old_wal, ["--wal-dir", old_wal]), (old.wal, [])):
+            if identity := recover.log_identity(files, wal_dir):
+                found.append((identity != restored, ["kvraft", "verify", old.data, *words]))
+                break
+    return shlex.join(max(found)[1]) if found else ""
 
 
 def _begin_move(files: PosixFiles, paths: Paths) -> str:

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from kvraft.core.storage import PosixFiles
-from kvraft.tools.admin import new_cluster
+from kvraft.tools.admin import member_files, new_cluster
 from kvraft.tools.admin.cli import (
     CONNECTION_FLAGS,
     add_moment,
@@ -53,7 +53,7 @@ The ETCDCTL_* variables apply as in kvraft backup.
 def log(argv: list[str]) -> int:
     parser = new_parser("log", _LOG_HELP)
     parser.add_argument("data_dir", metavar="DATA-DIR", help="data directory of any member")
-    parser.add_argument("--wal-dir", help="WAL directory of DATA-DIR, if separate")
+    member_files.add_wal_flags(parser, "DATA-DIR")
     parser.add_argument(
         "--key",
         dest="prefix",
@@ -65,7 +65,11 @@ def log(argv: list[str]) -> int:
     add_moment(parser, "--until", "end at this raft index or time")
     parser.add_argument("--values", action="store_true", help="show the values that were written")
     parser.add_argument("--json", action="store_true", help="print one JSON object per line")
-    return run_reporting_errors(partial(_list_changes, parser.parse_args(argv)))
+    flags = parser.parse_args(argv)
+    member_files.resolve_wal_dir(parser, flags, flags.data_dir)
+    # The remaining flags are the fields of a `Query`.
+    del flags.env_file
+    return run_reporting_errors(partial(_list_changes, flags))
 
 
 def restore_keys(argv: list[str]) -> int:

@@ -1,6 +1,7 @@
-"""`restore --env-file` and `--replace`, the owner of new files, and `force-new-cluster`."""
+"""`--env-file`, `restore --replace`, the owner of new files, and `force-new-cluster`."""
 
 import os
+import shlex
 from contextlib import closing, contextmanager
 from shutil import copytree, rmtree
 
@@ -11,8 +12,10 @@ from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.request import Op
 from kvraft.server.bootstrap.force_new_cluster import is_leftover
 from kvraft.server.bootstrap.initial_state import load_data
+from kvraft.tools.admin import member_files
 from tests.server import directories
 from tests.support.admin import THREE, URLS
+from tests.support.sockets import closed_url
 from tests.tools.admin.recorded import RecordedCluster
 
 pytestmark = pytest.mark.ci
@@ -47,6 +50,78 @@ def test_replace_keeps_the_old_member_as_a_readable_directory(restore, run, memb
     assert run("verify", data, "--wal-dir", wal).out.splitlines()[1:] == old.splitlines()[1:]
     new = run("verify", member[0], "--wal-dir", member[1])
     assert (new.code, new.out == old) == (0, False)
+
+
+@pytest.fixture(params=["verify", "log", "backup --out saved --data-dir"])
+def read(request, restore, run, tmp_path, monkeypatch):
+    """Runs each command that reads a directory, beside a member in `data` and `wal`."""
+    restore()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(member_files, "SERVICE_DATA_DIR", f"{tmp_path}/service")
+    return lambda *words: run(*request.param.split(), *words)
+
+
+@pytest.mark.parametrize("source", ["variable", "configuration file", "service"])
+def test_settings_select_the_log_of_the_member_but_not_of_a_copy(read, member, tmp_path, source):
+    if source == "configuration file":
+        (tmp_path / "yaml").write_text(f"data-dir: {member[0]}\nwal-dir: {member[1]}\n")
+        (tmp_path / "env").write_text(f"ETCD_CONFIG_FILE={tmp_path}/yaml")
+    elif source == "service":
+        (tmp_path / "env").write_text(f"ETCD_WAL_DIR={member[1]}")
+        (tmp_path / "service").symlink_to("data")
+    result = read("data", "--env-file", "env")
+    assert (result.code, result) == (0, read("data", "--wal-dir", "wal"))
+    copytree("data", "copy")
+    result = read("copy", "--env-file", "env")
+    assert (result.code, "with --wal-dir" in result.err) == (2, True)
+    (tmp_path / "wal").rename("copied-wal")
+    assert read("copy", "--env-file", "env", "--wal-dir", "copied-wal").code == 0
+
+
+def test_settings_that_name_only_the_wal_directory(read, member, tmp_path):
+    (tmp_path / "env").write_text(f"ETCD_WAL_DIR={member[1]}")
+    # The service's directory is left over, and has its own log.
+    copytree("source", "service")
+    result = read("data", "--env-file", "env")
+    assert (result.code, "lacks ETCD_DATA_DIR" in result.err) == (0, True)
+    copytree("data/member", "data/replaced-1/member")
+    assert [read(path, "--env-file", "env").code for path in ("data/replaced-1", "source")] == [
+        2,
+        2,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "code"),
+    [("DATA_DIR=/other", "source", 0), ("WAL_DIR=wal", "data", 2), ("CONFIG_FILE=b", "data", 1)],
+)
+def test_settings_without_a_usable_wal_directory(read, tmp_path, text, path, code):
+    (tmp_path / "env").write_text(f"ETCD_{text}")
+    assert read(path, "--env-file", "env").code == code
+
+
+def test_settings_do_not_select_an_endpoint_to_back_up(run, tmp_path):
+    result = run("backup", "--env-file", "env", "-C", closed_url(), "--out", tmp_path / "b")
+    assert (result.code, "requires --data-dir" in result.err) == (2, True)
+
+
+@pytest.mark.parametrize("layout", ["default", "separate", "linked"])
+@pytest.mark.parametrize("renames", range(6))
+def test_repeated_replace_prints_the_command_that_verifies_the_old_member(
+    restore, run, tmp_path, layout, renames
+):
+    data, wal = tmp_path / "my data", tmp_path / "my data/member/wal"
+    place = (data, "--wal-dir", tmp_path / "wal") if layout == "separate" else (data,)
+    words = ("restore", tmp_path / "b", "--data-dir", *place, "--replace")
+    assert "kvraft verify" not in run(*words, "--initial-cluster-token", "oldest").err
+    if layout == "linked":
+        wal.symlink_to(wal.rename(tmp_path / "wal"))
+    assert "kvraft verify" in run(*words, "--initial-cluster-token", "old").err
+    old = run("verify", *place).out.splitlines()[1:]
+    with interrupted_after(renames):
+        run(*words)
+    command = run(*words).err.partition("run: kvraft ")[2].splitlines()[0]
+    assert run(*shlex.split(command)).out.splitlines()[1:] == old
 
 
 def test_replace_changes_nothing_if_it_must_refuse(restore, member, tmp_path):
