@@ -27,6 +27,7 @@ from kvraft.server.bootstrap.discovery_client import (
     DiscoveryClient,
     Event,
     Listing,
+    QueryDropped,
     Registration,
     RequestFailed,
     RequestRejected,
@@ -86,6 +87,8 @@ async def join_cluster(
         cluster = _parse_registrations(members)
     except _NoFreeSlot:
         raise errors.ClusterFull(url) from None
+    except QueryDropped as failure:
+        raise errors.fatal(failure.text) from None
     except RequestRejected as refused:
         if refused.code == KEY_EXISTS:
             raise errors.DuplicateId(url, name, data_dir) from None

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from http import HTTPStatus
 from types import TracebackType
 from typing import Final, NamedTuple, Self
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 from urllib.parse import quote as escape
-from urllib.parse import unquote, urlencode, urlsplit
 
 from kvraft.client.codec import (
     FORM,
@@ -72,6 +72,16 @@ class RequestFailed(Exception):
 
 class ServiceUnreachable(RequestFailed):
     """No response, or a server error: a retry may succeed."""
+
+
+class QueryDropped(RequestFailed):
+    """A redirect has lost the parameters of a request, so another token would fail too."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(
+            f"discovery: cannot follow the redirect to {host_header(url)}: it drops the query"
+            " string; correct the redirect, or give all members its target as --discovery"
+        )
 
 
 class RequestRejected(RequestFailed):
@@ -217,20 +227,22 @@ class DiscoveryClient:
     ) -> tuple[int, str, bytes]:
         """Send a request; returns the response's status, index and body.
 
-        Raises TimeoutError, or ServiceUnreachable for a 5xx status.
+        Raises TimeoutError, QueryDropped, or ServiceUnreachable for a 5xx status.
         """
         prefix = escape(self._prefix, safe="/%~:@!$&()*+,;=")
         url = f"{self.base}{prefix}{path}?{urlencode(query)}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
         response = await self._exchange(method, url, body, timeout_s)
         for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
-            # A redirected PUT has no body any more, so follow redirects of GET only.
-            if response.status not in REDIRECTS or method != "GET":
+            if response.status not in REDIRECTS:
                 break
             try:
                 url = redirect_url(url, response.headers.get("Location", ""))
             except ValueError as error:
                 raise ServiceUnreachable(str(error)) from None
+            # Without its query, a registration could replace another, and a watch would not wait.
+            if query != read_query() and not {*query} <= {*parse_qsl(urlsplit(url).query)}:
+                raise QueryDropped(url)
             response = await self._exchange(method, url, body, timeout_s)
         if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")

@@ -14,7 +14,7 @@ DISCOVERY_WAIT_S: Final = 600
 # This limits a response from the discovery service, and a backend response that the service reads
 # whole. A listing of 20,000 registrations, at 200 bytes each, needs half of this limit.
 DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20
-# This limits the redirects of one GET request, so that a redirect loop ends.
+# This limits the redirects of one request, so that a redirect loop ends.
 DISCOVERY_MAX_REDIRECTS: Final = 10
 # A member rejects a token with more registrations than this. A real cluster has far fewer.
 DISCOVERY_MAX_REGISTRATIONS: Final = 20_000

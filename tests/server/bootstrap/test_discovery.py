@@ -418,8 +418,6 @@ async def test_request_to_an_unresponsive_service_times_out():
     [
         etcd_response(500, {"errorCode": 300, "message": "Raft Internal Error"}),
         etcd_response(503),
-        b"HTTP/1.1 307 X\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n",
-        b"HTTP/1.1 301 X\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n",
         None,
     ],
 )
@@ -438,16 +436,30 @@ async def test_failed_registration_is_not_retried(world, response):
     assert len(puts) == 1
 
 
-async def test_get_request_follows_a_redirect(world):
+@pytest.mark.parametrize("status", [301, 302, 307, 308])
+async def test_requests_follow_a_redirect_with_their_body_and_query(world, status):
     path = await world.new(1)
-    await join(world.url + path, 0)
 
-    async def script(request):
-        location = f"Location: {world.url}{request.target}\r\nContent-Length: 0\r\n\r\n"
-        return f"HTTP/1.1 302 Found\r\n{location}".encode()
+    def redirect(request):
+        return http_response(status, Location=world.url + request.target)
 
-    async with scripted(script) as base:
-        assert await get_cluster(base + path, "") == f"m0={peer(0)}"
+    async with intercepting(world, redirect) as base:
+        assert await join(base + path, 0) == await get_cluster(base + path, "") == f"m0={peer(0)}"
+        assert isinstance(await error_of(join(base + path, 0)), DuplicateId)
+
+
+async def test_redirect_that_drops_the_query_fails_a_registration_and_a_watch(world):
+    path = await world.new(1)
+
+    def redirect(request):
+        return http_response(301, Location=world.url + request.target.partition("?")[0])
+
+    async with intercepting(world, redirect) as base:
+        for attempt in (join(base + path, 0), get_cluster(base + path, "")):
+            (line,) = shown(await error_of(attempt))
+            assert "it drops the query string" in line
+        await join(world.url + path, 1)
+        assert await get_cluster(base + path, "") == f"m1={peer(1)}"
 
 
 @pytest.mark.parametrize(
