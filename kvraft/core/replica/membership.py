@@ -148,9 +148,14 @@ def shows_new_cluster(records: Mapping[bytes, bytes]) -> bool:
     ]
     return (
         all(json.loads(value or b"{}").get("newCluster") for value in published)
-        and not any(name.startswith(_REMOVED) for name in records)
+        and not has_removals(records)
         and not all(was_changed(records, member) for member in members_from_records(records))
     )
+
+
+def has_removals(records: Mapping[bytes, bytes]) -> bool:
+    """True if any member was ever removed from the cluster."""
+    return any(name.startswith(_REMOVED) for name in records)
 
 
 def members_without_v3(

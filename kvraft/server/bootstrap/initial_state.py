@@ -208,6 +208,8 @@ async def reconcile(
         _log.warning(
             "%s; ignoring these flags because the cluster is already bootstrapped", ignored
         )
+    if alone := single_member_warning(settings, recovered, store):
+        _log.warning("%s", alone)
     if settings.join and settings.initial_cluster:
         _warn_about_unlisted_members(settings, recovered, store)
     opened = opened._replace(recovered=recovered, known_members=known_members, follow_up=follow_up)
@@ -373,6 +375,22 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
     return (
         f"the data directory {settings.data_dir} belongs to member {member} of cluster {cluster},"
         " which does not match --initial-cluster and --initial-cluster-token"
+    )
+
+
+def single_member_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
+    """Return a warning if the flags list peers for a member that has never had any; else "".
+
+    A cluster that has shrunk to one member gets no warning, because its list is merely outdated.
+    """
+    listed = len(settings.initial_cluster)
+    if listed < 2 or not replica_builder.has_always_been_alone(recovered, store):
+        return ""
+    return (
+        f"ignoring the {listed} members in --initial-cluster: {settings.data_dir} holds a"
+        " single-member cluster, so this member stays alone, and the others may form a separate"
+        " cluster. To keep its keys, add the others with kvraftctl member add or --join; to start"
+        " a new cluster, move its data aside (see docs/members.md)"
     )
 
 

@@ -149,6 +149,16 @@ def stored_peer_urls(recovered: Recovered, store: Store) -> tuple[str, ...]:
     return own.peer_urls if own is not None else ()
 
 
+def has_always_been_alone(recovered: Recovered, store: Store) -> bool:
+    """True if the data directory names this member, and no other present or former member."""
+    records = store.records()
+    named = set(membership.members_from_records(records))
+    for entry in (*evicted_configs(recovered), *recovered.entries):
+        if entry.kind == EntryKind.CONFIG:
+            named.add(decode_conf_change(entry.data).member)
+    return named == {recovered.identity.member_id} and not membership.has_removals(records)
+
+
 def build_replica(
     settings: ReplicaSettings,
     core_config: RaftSettings,

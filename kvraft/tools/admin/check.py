@@ -54,7 +54,7 @@ from kvraft.server.bootstrap.certificates import (
     peer_port_warnings,
     proxy_peer_urls,
 )
-from kvraft.server.bootstrap.initial_state import may_bootstrap
+from kvraft.server.bootstrap.initial_state import may_bootstrap, single_member_warning
 from kvraft.server.bootstrap.optional_ports import without_unusable_ports
 from kvraft.server.bootstrap.peer_documents import MAX_REPORT_BYTES, REPORT_PATH, fetch
 from kvraft.server.bootstrap.process_kind import ProcessKind, find_held_lock, name_warning
@@ -657,6 +657,8 @@ def _check_member_data(
         if state.machine.skipped:
             raise MachineMissing(state.machine.skipped)
         replica = state.replica
+        if alone := single_member_warning(settings, recovered, replica.store):
+            yield warning(_sentence(alone))
         yield from _check_quotas(replica.store, settings)
         if settings.enable_v3:
             yield from _check_auth(replica.store, settings.disable_v2)

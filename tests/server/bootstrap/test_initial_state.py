@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from contextlib import closing
 
 import pytest
 
@@ -27,6 +28,7 @@ from tests.server import directories
 from tests.server.bootstrap.helpers import no_context, parsed
 from tests.server.inprocess import FaultyFiles
 from tests.support.loops import until
+from tests.tools.admin.recorded import RecordedCluster
 
 pytestmark = pytest.mark.asyncio
 
@@ -121,6 +123,25 @@ async def test_flags_of_another_cluster_log_a_warning(tmp_path, caplog):
     await _open(_settings(tmp_path, "--initial-cluster-token", "other"))
     (text,) = [text for text in caplog.messages if "which does not match" in text]
     assert text.endswith("ignoring these flags because the cluster is already bootstrapped")
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize("history", ["alone", "with a peer", "shrunk"])
+async def test_longer_list_logs_a_warning_unless_the_member_has_had_peers(
+    tmp_path, caplog, history, has_snapshot
+):
+    with closing(RecordedCluster(tmp_path / "data", 1 if history == "alone" else 2)) as cluster:
+        if history == "shrunk":
+            cluster.remove(1, 2)
+            cluster.settle()
+            assert list(cluster[1].members) == [1]
+        if has_snapshot:
+            cluster.snapshot()
+    words = ("--data-dir", str(cluster.path), "--initial-cluster")
+    await _open(parsed(*words, f"default={PEER}"))
+    assert "stays alone" not in caplog.text
+    await _open(parsed(*words, f"default={PEER},b=http://127.0.0.1:2"))
+    assert ("stays alone" in caplog.text) == (history == "alone")
 
 
 async def test_a_start_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, caplog):

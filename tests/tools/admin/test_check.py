@@ -107,6 +107,14 @@ def test_server_cannot_start_on_the_data_of_a_state_machine(place):
     assert "cannot apply entry 2 " in _only_finding(ERROR, _examine(place), "state machine")
 
 
+def test_member_that_ran_alone_warns_about_a_longer_list(place):
+    place.create_member()
+    assert "stays alone" not in str(_examine(place))
+    found = _examine(place, "--initial-cluster", f"default={place.peer},b={closed_url()}")
+    _only_finding(WARNING, found, "Ignoring the 2 members")
+    assert _texts(ERROR, found) == []
+
+
 def test_log_files_are_checked_but_not_created(place):
     bad = f"{place.directory}/missing/log", str(place.directory)
     found = _examine(place, f"--log-outputs=stdout,{place.directory}/log,{','.join(bad)}")
