@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 from kvraft.core.auth.model import USERS
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.replica.replica import LOADING
+from kvraft.core.replica.staleness import HISTORY_MISMATCH, WRONG_CLUSTER
 from kvraft.core.store.machine import MachineNotSaved
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.params import BadParameters, get_params
@@ -37,6 +38,7 @@ MAX_BACKUPS: Final = 2
 
 PATH: Final = b"/v2/admin/backup"
 BUSY: Final = f"{MAX_BACKUPS} backups are already in progress; try again later"
+_OFFLINE_ADVICE: Final = "To save this member's data, run kvraft backup --data-dir on its machine"
 _WITHOUT_PASSWORDS: Final = b"X-Kvraft-Left-Out: passwords\r\n"
 _WITHOUT_V3_USERS: Final = b"X-Kvraft-Left-Out-V3: users\r\n"
 _BINARY: Final = b"Content-Type: application/octet-stream\r\n"
@@ -162,6 +164,10 @@ class BackupRoute:
 
         While auth is on, a copy of everything is for administrators.
         """
+        reason = self._service.write_rejection_reason
+        if reason in (WRONG_CLUSTER, HISTORY_MISMATCH) and not self._service.accepting():
+            self._reject(exchange, f"{reason}. {_OFFLINE_ADVICE}")
+            return
         exchange.client_port.access.require_root(exchange, lambda: self._serve(exchange))
 
     def _serve(self, exchange: MemberConnection) -> None:
