@@ -1,5 +1,6 @@
 """The row `content` of `kvraft verify` changes with the permanent keys, and with nothing else."""
 
+import random
 from contextlib import closing
 
 import pytest
@@ -62,6 +63,37 @@ def test_expiring_keys_and_server_records_do_not_count():
     assert content_hash(store) == content_hash(Store())
 
 
+def test_hash_follows_any_history_of_writes_compactions_and_snapshots(seed):
+    rng, store, permanent = random.Random(seed), store_with(), {}
+    store.apply(Request(Op.SYNC, b"", time_ns=START_NS))
+    command(store.v3, grant=m.LeaseGrantRequest(5, 1))
+    for step in range(100):
+        key, value = b"/d/%d" % rng.randrange(5), b"%d" % step
+        kind = rng.choice(["permanent", "permanent", "expiring", "deleted"])
+        expires = kind == "expiring"
+        store.apply(Request(Op.SET, key, value, ttl_seconds=5 if expires else None))
+        command(store.v3, put=m.PutRequest(key, value, lease=int(expires)))
+        permanent.pop(key, None)
+        if kind == "permanent":
+            permanent[key] = value
+        elif kind == "deleted":
+            store.apply(Request(Op.DELETE, key))
+            command(store.v3, delete_range=m.DeleteRangeRequest(key))
+        if step % 7 == 6:
+            store.v3.keyspace.compact(store.v3.keyspace.revision - rng.randrange(3))
+        store.v3.keyspace.reclaim()
+        if step % 10 == 9:
+            store = Store.restore(store.snapshot().chunks(100))
+        assert content_hash(store) == content_hash(store_with(permanent.items(), permanent.items()))
+
+
+def test_keys_of_every_group_count(monkeypatch):
+    keys = [(b"%d" % number, b"") for number in range(5)]
+    expected = content_hash(store_with(v3=keys))
+    monkeypatch.setattr("kvraft.tools.admin.content_hash._GROUP_KEYS", 2)
+    assert content_hash(store_with(v3=keys)) == expected
+
+
 def test_encoding_is_the_same_in_every_release():
     store = store_with([(b"/d/a", b"1"), (b"/b", b"2")], [(b"c", b"3")])
     assert content_hash(store) == "d8ac152e5c33bea1fb81379e391bf23e0ad2c4eb1e1cbbd7f99a94c732f46d16"
@@ -72,6 +104,8 @@ def test_directory_backups_and_restores_agree(run, tmp_path):
     with closing(RecordedCluster(tmp_path / "data", 3, enable_v3=True)) as cluster:
         cluster.v2(Op.SET, b"/_key", b"old")
         index = cluster.v3(put=m.PutRequest(b"key", b"old"))
+        cluster.v3(compaction=m.CompactionRequest(2))
+        assert cluster[1].store.v3.keyspace.compacted == 2
         cluster.isolate(1)
         cluster.v2(Op.SET, b"/_key", b"new")
         cluster.v3(put=m.PutRequest(b"key", b"new"))
