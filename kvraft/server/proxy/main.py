@@ -12,11 +12,13 @@ import random
 import secrets
 import socket
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.client.codec import CLUSTER_HEADER
 from kvraft.errors import StorageError
 from kvraft.lib.clock import Clock, SystemClock
 from kvraft.lib.files import PosixFiles
@@ -65,8 +67,8 @@ MAX_MEMBERS_BYTES: Final = 1 << 20
 MEMBERS_TIMEOUT_S: Final = 10
 # A starting proxy waits at most this long for endpoints, and then listens even if it has none.
 FIRST_REFRESH_S: Final = 2
-# Each request of a health probe fails after this time; a live member serves `/version` in 1 ms. If
-# a peer has not sent the member list within this time, the next peer is queried too.
+# Each request of a health probe fails after this time; a live member serves `/version` in 1 ms.
+# Once one peer has sent its member list, the other peers also have this long to send theirs.
 PROBE_TIMEOUT_S: Final = 1
 # A member has the request timeout plus this allowance for the network to respond. Open-ended
 # requests such as watches are exempt, and `--proxy-read-timeout` can set a shorter limit.
@@ -82,10 +84,19 @@ _main_log = logs.logger("etcdmain")
 
 
 class MemberUrls(NamedTuple):
-    """The URLs in a member list; both sorted and without repetitions."""
+    """The URLs in a member list; each sorted and without repetitions."""
 
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
+    # These are the client URLs of the members that were queried for the list, but sent none.
+    unresponsive: tuple[str, ...] = ()
+
+
+class MemberList(NamedTuple):
+    """One peer's view of its cluster."""
+
+    cluster_id: str
+    members: tuple[MemberInfo, ...]
 
 
 class ProxyServer(Server):
@@ -118,6 +129,7 @@ class ProxyServer(Server):
             own_address_predicate(settings.listen_client_urls, advertised, [socket.gethostname()]),
         )
         self._saved_peer_urls: tuple[str, ...] | None = None
+        self._unresponsive: tuple[str, ...] = ()
         self._endpoints_logged = False
         self._last_warning = ""
         self._upstream: Pool | None = None
@@ -280,7 +292,11 @@ class ProxyServer(Server):
             started_s = time.monotonic()
             known = self._known_members()
             await self._refresh(upstream)
-            await health.probe(self._director.available())
+            # The start has already waited for these members, and a probe would double that delay.
+            skipped = () if first_refresh.is_set() else self._unresponsive
+            for url in skipped:
+                health.mark_unresponsive(url)
+            await health.probe(url for url in self._director.available() if url not in skipped)
             first_refresh.set()
             while True:
                 left_s = started_s + self._director.refresh_after_ms() / 1000 - time.monotonic()
@@ -296,7 +312,7 @@ class ProxyServer(Server):
 
     async def _refresh(self, upstream: Pool) -> None:
         """Refresh the list of endpoints from the current member list."""
-        found = self._known_members() or await self._fetch_members_from_any_peer(upstream)
+        found = self._known_members() or await self._query_peers(upstream)
         if found is not None:
             self._last_warning = ""
             await self._apply_member_urls(found)
@@ -307,32 +323,25 @@ class ProxyServer(Server):
             _main_log.warning("proxy: %s", warning)
             self._last_warning = warning
 
-    async def _fetch_members_from_any_peer(self, upstream: Pool) -> MemberUrls | None:
-        """Request the member list from one peer after another; the first response wins.
-
-        A slow peer is still waited for while the next one is tried.
-        """
-        left = list(self._peer_urls)
-        pending: set[asyncio.Task[MemberUrls | None]] = set()
+    async def _query_peers(self, upstream: Pool) -> MemberUrls | None:
+        """Request the member list from all peers at once; None if no peer sends one."""
+        tasks = {url: asyncio.create_task(_fetch_members(upstream, url)) for url in self._peer_urls}
+        pending = set(tasks.values())
         try:
-            while left or pending:
-                if left:
-                    pending.add(asyncio.create_task(_fetch_members(upstream, left.pop(0))))
-                done, pending = await asyncio.wait(
-                    pending,
-                    timeout=PROBE_TIMEOUT_S if left else None,
-                    return_when=asyncio.FIRST_COMPLETED,
-                )
-                for task in done:
-                    if (found := task.result()) is not None:
-                        return found
+            while pending:
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                if any(task.result() for task in done):
+                    await asyncio.wait(tasks.values(), timeout=PROBE_TIMEOUT_S)
+                    return choose_members(
+                        {url: task.result() if task.done() else None for url, task in tasks.items()}
+                    )
             return None
         finally:
             for task in pending:
                 task.cancel()
 
     async def _apply_member_urls(self, found: MemberUrls) -> None:
-        self._peer_urls = found.peer_urls
+        self._peer_urls, self._unresponsive = found.peer_urls, found.unresponsive
         self._director.refresh(found.client_urls)
         endpoints = self._director.available()
         if endpoints and not self._endpoints_logged:
@@ -394,13 +403,13 @@ def serves_v3(version_document: bytes) -> bool:
         return False
 
 
-async def _fetch_members(upstream: Pool, peer_url: str) -> MemberUrls | None:
+async def _fetch_members(upstream: Pool, peer_url: str) -> MemberList | None:
     """Fetch the member list from a peer; return None on any failure."""
     try:
         reply = await get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
         if reply.status != 200:
             raise ConnectionLost(f"status {reply.status}")
-        return parse_member_urls(reply.body)
+        return MemberList(reply.headers.get(CLUSTER_HEADER), parse_members(reply.body))
     except (ConnectError, ConnectionLost, ValueError) as error:
         _log.debug("cannot get the member list from %s: %s", peer_url, error)
         return None
@@ -432,12 +441,40 @@ def build_guards(settings: ServerSettings) -> Guards:
     return guards
 
 
-def parse_member_urls(member_list: bytes) -> MemberUrls:
-    """Parse the URLs from a peer's `/members` response. Raises ValueError."""
-    urls = collect_member_urls(read_members(member_list))
-    if not urls.peer_urls:
+def parse_members(body: bytes) -> tuple[MemberInfo, ...]:
+    """Parse a peer's `/members` response. Raises ValueError."""
+    members = read_members(body)
+    if not any(member.peer_urls for member in members):
         raise ValueError("no member has a peer URL")
-    return urls
+    return members
+
+
+def choose_members(responses: Mapping[str, MemberList | None]) -> MemberUrls:
+    """Return the URLs of the cluster that most peer URLs lead to. At least one must have responded.
+
+    Another cluster may have taken a dead member's address. A saved cluster ID would reveal that
+    too, but would keep the proxy from following a restore, which changes the ID.
+    """
+    lists = {url: found for url, found in responses.items() if found is not None}
+    votes = Counter(found.cluster_id for found in lists.values())
+    first_lists = {found.cluster_id: found for found in reversed(lists.values())}
+
+    def rank(cluster_id: str) -> tuple[int, int, bool]:
+        # A tie is common: it only takes the restart of one of the two remaining members.
+        urls = collect_member_urls(first_lists[cluster_id].members)
+        return votes[cluster_id], len(responses.keys() & urls.peer_urls), bool(urls.client_urls)
+
+    cluster_id, members = first_lists[max(votes, key=rank)]
+    usable, unresponsive = [], []
+    for member in members:
+        reported = {lists[url].cluster_id for url in member.peer_urls if url in lists}
+        # A cluster that has taken a member's peer URL may serve at its client URL too.
+        is_foreign = reported and cluster_id not in reported
+        usable.append(member._replace(client_urls=()) if is_foreign else member)
+        if not reported and responses.keys() & member.peer_urls:
+            unresponsive.append(member)
+    urls = collect_member_urls(usable)
+    return urls._replace(unresponsive=collect_member_urls(unresponsive).client_urls)
 
 
 def collect_member_urls(members: Collection[MemberInfo]) -> MemberUrls:

@@ -16,7 +16,7 @@ from kvraft.server.proxy.main import ProxyServer
 from tests.server.proxy.fakes import FakeMember, never_respond, no_fatal, proxying, settings
 from tests.server.transport.authority import Authority
 from tests.support.loops import until
-from tests.support.scripted import breaks
+from tests.support.scripted import breaks, responds
 
 pytestmark = pytest.mark.asyncio
 FAST = ("--proxy-refresh-interval", "100")
@@ -32,11 +32,43 @@ async def test_members_are_found_through_the_first_peer_that_responds(member, tm
         async with proxying(tmp_path, gone, member, other) as (_, connect):
             response = await (await connect()).request("GET", "/v2/config/local/proxy")
             assert response.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
-            assert (member.list_requests, other.list_requests) == (1, 0)
+            assert (member.list_requests, other.list_requests) == (1, 1)
             assert f'proxy: endpoints found ["{member.url}"]' in lines
             url = "http://127.0.0.1:0"
             assert lines[-1] == f"etcdmain: proxy: listening for client requests on {url}"
         await until(lambda: saved(tmp_path) == (member.url,))
+
+
+def lists(cluster_id, *members):
+    listed = [{"id": one.port, "peerURLs": [one.url], "clientURLs": [one.url]} for one in members]
+    return responds(200, listed, X_Etcd_Cluster_Id=cluster_id)
+
+
+async def test_another_cluster_at_a_members_address_is_no_endpoint(tmp_path):
+    async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
+        a.lister = lists("f", a)
+        b.lister = c.lister = lists("1", a, b, c)
+        async with proxying(tmp_path, a, b, c) as (proxy, _):
+            await until(lambda: saved(tmp_path))
+            assert {*proxy._director.available()} == {b.url, c.url}
+            assert {*saved(tmp_path)} == {a.url, b.url, c.url}
+
+
+async def test_start_waits_only_once_for_a_hung_member(member, tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", 0.01)
+    probed = []
+
+    async def is_alive(_upstream, endpoint):
+        probed.append(endpoint)
+        return True
+
+    monkeypatch.setattr("kvraft.server.proxy.main._is_alive", is_alive)
+    async with FakeMember() as hung:
+        hung.lister, member.lister = never_respond, lists("1", hung, member)
+        async with proxying(tmp_path, hung, member) as (proxy, _):
+            await until(lambda: probed)
+            assert probed == [member.url]
+            assert proxy._director.available() == [member.url, hung.url]
 
 
 async def test_member_list_is_refreshed_and_saved(member, tmp_path, lines):
@@ -174,7 +206,7 @@ async def test_a_bug_in_the_refresh_is_fatal(member, tmp_path, monkeypatch):
     def fail(_text):
         raise failure
 
-    monkeypatch.setattr("kvraft.server.proxy.main.parse_member_urls", fail)
+    monkeypatch.setattr("kvraft.server.proxy.main.parse_members", fail)
     await until(lambda: errors == [failure])
     await proxy.stop()
 

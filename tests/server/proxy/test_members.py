@@ -1,4 +1,4 @@
-"""Parsing of untrusted member lists."""
+"""Parsing of untrusted member lists, and the choice between them."""
 
 import json
 
@@ -6,7 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.server.proxy.main import MemberUrls, parse_member_urls
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.server.proxy.main import (
+    MemberList,
+    MemberUrls,
+    choose_members,
+    collect_member_urls,
+    parse_members,
+)
 
 
 def test_urls_of_all_members_are_collected():
@@ -14,7 +21,7 @@ def test_urls_of_all_members_are_collected():
         b'[{"id":8729200085569202685,"peerURLs":["http://b:2","http://a:2"],"name":"n1",'
         b'"clientURLs":["http://a:1"]},{"id":18446744073709551615,"peerURLs":["http://c:2"]}]\n'
     )
-    assert parse_member_urls(text) == MemberUrls(
+    assert collect_member_urls(parse_members(text)) == MemberUrls(
         ("http://a:2", "http://b:2", "http://c:2"), ("http://a:1",)
     )
 
@@ -40,7 +47,7 @@ def test_urls_of_all_members_are_collected():
 )
 def test_invalid_member_list_is_rejected(text, reason):
     with pytest.raises(ValueError, match=reason):
-        parse_member_urls(text)
+        parse_members(text)
 
 
 VALUES = st.recursive(
@@ -57,6 +64,31 @@ VALUES = st.recursive(
 @given(VALUES)
 def test_arbitrary_json_raises_only_value_error(document):
     try:
-        parse_member_urls(json.dumps(document).encode())
+        parse_members(json.dumps(document).encode())
     except ValueError:
         pass
+
+
+def listing(cluster_id, hosts, *, published=True):
+    """A member's peer URL is a letter, and its client URL is that letter in uppercase."""
+    members = (MemberInfo(1, host, (host,), (host.upper(),) if published else ()) for host in hosts)
+    return MemberList(cluster_id, tuple(members))
+
+
+OURS, FOREIGN, RESTORED = listing("1", "abc"), listing("2", "axyz"), listing("3", "bc")
+
+
+@pytest.mark.parametrize(
+    ("responses", "expected"),
+    [
+        pytest.param([FOREIGN, OURS, OURS], ("abc", "BC", ""), id="foreign"),
+        pytest.param([FOREIGN, None, OURS], ("abc", "BC", "B"), id="tie"),
+        pytest.param([listing("2", "abc", published=False), OURS], ("abc", "BC", ""), id="new"),
+        pytest.param([OURS, RESTORED, RESTORED], ("bc", "BC", ""), id="restored"),
+        pytest.param([None, None, listing("3", "c")], ("c", "C", ""), id="restored alone"),
+        pytest.param([listing("1", "a"), OURS, None], ("a", "A", ""), id="forced"),
+    ],
+)
+def test_most_common_cluster_is_chosen(responses, expected):
+    chosen = choose_members(dict(zip("abc", responses, strict=False)))
+    assert tuple(map("".join, chosen)) == expected
