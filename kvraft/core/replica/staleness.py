@@ -28,11 +28,16 @@ WRONG_CLUSTER: Final = (
     "cluster ID mismatch: a peer belongs to another cluster. Either member may have the only copy "
     "of the data, so compare both data directories with kvraft verify (see docs/troubleshooting.md)"
 )
+# A member recognizes a peer's rejection by these words, so that the advice can change.
+HISTORY_MISMATCH_PREFIX: Final = "history mismatch"
+# Members of 0.13.0 search a rejection for this whole text, so the handshake must keep sending it.
 HISTORY_MISMATCH: Final = (
     "history mismatch: members have committed different entries, probably because some started "
     "without their disks or on older disk images. Either side may have the only copy of the data, "
     "so delete nothing; check the disks of all members (see docs/troubleshooting.md)"
 )
+# With these reasons, a member is apart from the cluster, so it cannot even reach the leader.
+MISMATCHES: Final = (WRONG_CLUSTER, HISTORY_MISMATCH)
 STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
 
 

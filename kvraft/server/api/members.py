@@ -19,7 +19,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.core.replica.staleness import HISTORY_MISMATCH, WRONG_CLUSTER
+from kvraft.core.replica.staleness import MISMATCHES
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.server.api.errors import failure_text
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
@@ -212,7 +212,7 @@ def _rejection_response(change: MemberChange, error: MemberChangeError) -> tuple
 def add_member_routes(router: Router[MemberConnection], service: Service) -> None:
     def serve(handler: Callable[[MemberConnection], None], exchange: MemberConnection) -> None:
         # Clients would replace their endpoints by this member's list, which is not the cluster's.
-        is_apart = service.write_rejection_reason in (WRONG_CLUSTER, HISTORY_MISMATCH)
+        is_apart = service.write_rejection_reason in MISMATCHES
         if exchange.method == b"GET" and is_apart:
             exchange.send_away()
             exchange.abort_response()

@@ -29,7 +29,7 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.replica import DISK_FULL
-from kvraft.core.replica.staleness import HISTORY_MISMATCH, STALLED
+from kvraft.core.replica.staleness import HISTORY_MISMATCH_PREFIX, STALLED
 from kvraft.core.storage import Identity
 from kvraft.core.store.marks import contradict
 from kvraft.core.store.store import Store
@@ -618,7 +618,7 @@ class Member:
             self._driver.wake()
 
     def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
-        is_foreign, has_diverged = CLUSTER_MISMATCH in reason, HISTORY_MISMATCH in reason
+        is_foreign, has_diverged = CLUSTER_MISMATCH in reason, HISTORY_MISMATCH_PREFIX in reason
         if connected or is_foreign or has_diverged:
             self._replica.readiness.record_handshake(
                 member, is_same_cluster=not is_foreign, has_diverged=has_diverged

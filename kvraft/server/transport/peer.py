@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from kvraft.core.replica.staleness import HISTORY_MISMATCH
+from kvraft.core.replica.staleness import HISTORY_MISMATCH, HISTORY_MISMATCH_PREFIX
 from kvraft.core.store.marks import Marks, contradict
 from kvraft.errors import drop_tracebacks
 from kvraft.lib import system
@@ -242,7 +242,7 @@ class Peer:
         overtakes the alert.
         """
         # A long outage may use up the limit, but the member must still learn of another history.
-        limit = limits.MAX_REPORTED_FAILURES + (HISTORY_MISMATCH in reason)
+        limit = limits.MAX_REPORTED_FAILURES + (HISTORY_MISMATCH_PREFIX in reason)
         if reason not in self._reported_failures and len(self._reported_failures) < limit:
             self._reported_failures.add(reason)
             self._on_state(self.member_id, False, reason)

@@ -133,6 +133,10 @@ class Backend:
         """Return the error that ends the calls on keys, if clients must use another member."""
         return None
 
+    def is_apart(self) -> bool:
+        """Return whether `key_rejection` ends every call, because the peers reject this member."""
+        return False
+
     @abstractmethod
     def start_read_barrier(self, done: Barrier) -> None:
         """Call `done` once the store shows everything that was committed before this call."""

@@ -300,7 +300,9 @@ class Call:
 
     def _key_rejection(self) -> RpcError | None:
         rejection = self.backend.key_rejection()
-        return rejection if rejection is not None and self.method.uses_keys else None
+        if rejection is not None and (self.method.uses_keys or self.backend.is_apart()):
+            return rejection
+        return None
 
     def _decode_binary(self, data: bytes) -> Message | LongRequest:
         """Return the request in a message, or a `LongRequest`. Raises DecodeError."""

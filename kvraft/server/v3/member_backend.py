@@ -13,6 +13,7 @@ from kvraft.core.mvcc.messages import Caller, Command, PutRequest, TokenUse, Txn
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.replica.renewals import LeaseOutcome
 from kvraft.core.replica.replica import LOADING
+from kvraft.core.replica.staleness import MISMATCHES
 from kvraft.core.store.machine import Applied
 from kvraft.lib import protobuf
 from kvraft.server.v3.backend import Backend, complete, unavailable
@@ -61,6 +62,10 @@ class MemberBackend(Backend):
         """See `Backend.key_rejection`."""
         reason = self.member.rejection_reason
         return RpcError(Code.UNAVAILABLE, f"kvraft: {reason}") if reason else None
+
+    def is_apart(self) -> bool:
+        """See `Backend.is_apart`."""
+        return self.member.rejection_reason in MISMATCHES
 
     def start_read_barrier(self, done: Barrier) -> None:
         """See `Backend.start_read_barrier`."""

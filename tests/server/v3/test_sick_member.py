@@ -16,7 +16,13 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code
 from kvraft.core.mvcc.messages import LeaseRef
 from kvraft.core.replica.replica import DISK_FULL
-from kvraft.core.replica.staleness import OUT_OF_SPACE, STALLED, TOO_STALE, WRONG_CLUSTER
+from kvraft.core.replica.staleness import (
+    HISTORY_MISMATCH,
+    OUT_OF_SPACE,
+    STALLED,
+    TOO_STALE,
+    WRONG_CLUSTER,
+)
 from kvraft.server.http import http2 as h2
 from kvraft.server.proxy.main import MemberUrls, ProxyServer
 from kvraft.server.v3.messages import CampaignRequest, MemberListRequest
@@ -24,6 +30,7 @@ from tests.server import inprocess
 from tests.server.proxy.fakes import settings
 from tests.server.v3.services import Client, failure, http, login, serving
 from tests.support.loops import until
+from tests.support.scripted import Scripted, responds
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.ci]
 
@@ -200,6 +207,33 @@ async def test_new_member_serves_no_keys_while_its_peer_is_in_another_cluster():
             await until(lambda: not member.rejection_reason)
             async with aiohttp.request("GET", keys) as response:
                 assert response.status == 200
+
+
+@pytest.mark.parametrize("reason", [WRONG_CLUSTER, HISTORY_MISMATCH], ids=["cluster", "history"])
+async def test_member_with_a_mismatch_ends_every_call(reason, monkeypatch, tmp_path):
+    async with serving(tmp_path, 1) as [sick]:
+        await sick.grant(600, 1)
+        renewals = await sick.open("Lease/LeaseKeepAlive")
+        renewals.send(LeaseRef(1))
+        await renewals.receive()
+        monkeypatch.setattr(
+            "kvraft.core.replica.staleness.Staleness.rejection_reason", lambda _: reason
+        )
+
+        expected = Code.UNAVAILABLE, f"kvraft: {reason}"
+        assert await failure(renewals.receive()) == expected
+        assert await failure(sick.call("Lease/LeaseKeepAlive", LeaseRef(1))) == expected
+        for method in ("Cluster/MemberList", "Maintenance/Status"):
+            assert await failure(sick.call(method)) == errors.NOT_SENT
+
+
+async def test_reworded_history_mismatch_is_recognized():
+    async with Scripted(responds(412, "history mismatch: new advice")) as peer:
+        urls = {"a": f"http://127.0.0.1:{free_ports(1)[0]}", "b": peer.url}
+        async with kvraft.Node(name="a", peer_url=urls["a"], initial_cluster=urls) as node:
+            member = node.running_member.member
+            await until(lambda: member.rejection_reason)
+            assert member.rejection_reason == HISTORY_MISMATCH
 
 
 async def test_write_in_progress_is_not_reported_as_unsent(tmp_path):
