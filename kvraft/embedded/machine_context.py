@@ -14,18 +14,20 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, copy_context
 from functools import cache
 from inspect import isgenerator, isgeneratorfunction
+from typing import cast
 
-from kvraft.core.store.machine import Machine
+from kvraft.core.store.machine import Machine, MachineWrapper
 
 
-class BoundMachine:
+class BoundMachine(MachineWrapper):
     """A state machine with a context. It preserves what `core.store.machine` inspects."""
 
     def __init__(self, machine: Machine) -> None:
-        self.machine = self._kvraft_wrapped = machine
+        self.machine = machine
         self._context = copy_context()
         # Programs change `decimal`'s settings in place, so a copy of the variable is not enough.
-        has_decimal = any(type(value) is decimal.Context for value in self._context.values())
+        # `isinstance` would evaluate a lazy proxy in another variable.
+        has_decimal = any(issubclass(type(v), decimal.Context) for v in self._context.values())
         self._decimal = decimal.getcontext().copy() if has_decimal else None
 
     def _new_context(self) -> Context:
@@ -57,19 +59,19 @@ class BoundMachine:
         return self._yield_parts if isgeneratorfunction(self.machine.snapshot) else self._parts
 
     def _yield_parts(self) -> Iterator[bytes]:
-        yield from self._parts()
+        yield from cast("Iterable[bytes]", self._parts())
 
-    def _parts(self) -> Iterable[bytes]:
+    def _parts(self) -> Iterable[bytes] | bytes:
         context = self._new_context()
         state = context.run(self.machine.snapshot)
         if isinstance(state, bytes | bytearray | memoryview):
-            return (bytes(state),)
+            return bytes(state)
         return _iterate_in(context, context.run(lambda: iter(state)))
 
 
-def bind_context(machine: Machine) -> BoundMachine:
+def bind_context(machine: Machine) -> Machine:
     """Bind a state machine to the current values of the context variables."""
-    return _class_named(type(machine).__name__)(machine)
+    return cast("Machine", _class_named(type(machine).__name__)(machine))
 
 
 @cache

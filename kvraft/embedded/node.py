@@ -27,7 +27,7 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.replica import STOPPED
-from kvraft.core.store.machine import Applied, Machine, MachineFailed
+from kvraft.core.store.machine import Applied, Machine, MachineFailed, unwrap
 from kvraft.embedded.errors import (
     BarrierTimeout,
     NodeFailed,
@@ -37,7 +37,7 @@ from kvraft.embedded.errors import (
     yields_before_retry,
 )
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
-from kvraft.embedded.machine_context import BoundMachine, bind_context
+from kvraft.embedded.machine_context import bind_context
 from kvraft.embedded.machines import (
     ApplyErrorLog,
     create_machine,
@@ -422,7 +422,7 @@ class Node(DirectKeys, Generic[M]):
                 "function that creates a new one"
             )
         self._machine_used = True
-        return cast("Machine", bind_context(cast("Machine", machine)))
+        return bind_context(cast("Machine", machine))
 
     # --- status -------------------------------------------------------------------------
 
@@ -493,8 +493,8 @@ class Node(DirectKeys, Generic[M]):
 
         It may be stale, even on the leader: call `read_barrier` first.
         """
-        bound = cast("BoundMachine | None", self._readable_member.config.machine)
-        return cast("M", None if bound is None else bound.machine)
+        bound = self._readable_member.config.machine
+        return cast("M", None if bound is None else unwrap(bound))
 
     # --- the cluster ----------------------------------------------------------------------
 

@@ -18,7 +18,9 @@ from kvraft.core.store.machine import (
     declares_copy,
     restore_state,
     state_of,
+    unwrap,
 )
+from kvraft.embedded.machine_context import bind_context
 from kvraft.embedded.machines import create_machine
 from kvraft.testing.plain_data import LOCK_TYPE, PlainData
 
@@ -58,7 +60,7 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
     """
     __tracebackhide__ = True
     run = _Run(factory, [bytes(memoryview(command)) for command in commands])
-    problem = run.replay(create_machine(factory), 0, every_state=True)
+    problem = run.replay(_create(factory), 0, every_state=True)
     if problem:
         raise AssertionError(f"when the commands are replayed, {problem}; {_REPLAY_ADVICE}")
     for count in range(len(run.states)):
@@ -90,9 +92,9 @@ class _Run:
     def __init__(self, factory: Callable[[], Machine], commands: list[bytes]) -> None:
         self._factory = factory
         self._commands = commands
-        machine = create_machine(factory)
+        machine = _create(factory)
         self._declares_copy = declares_copy(machine)
-        code = getattr(machine.snapshot, "__code__", None)
+        code = getattr(unwrap(machine).snapshot, "__code__", None)
         # A snapshot() that reads no attribute and no variable returns a constant.
         self._is_stub = code is not None and not (code.co_names or code.co_freevars)
         self.states = [_state(machine)]  # by the number of applied commands
@@ -167,12 +169,12 @@ class _Run:
         self, count: int, changes: Iterator[list[bytes] | None]
     ) -> list[bytes]:
         """After each part, apply the next list of commands; None restores the empty state."""
-        machine, parts, index = create_machine(self._factory), [], count
+        machine, parts, index = _create(self._factory), [], count
         for each, command in enumerate(self._commands[:count], 1):
             apply_command(machine, command, each)
         for part in state_of(machine):
             parts.append(part)
-            attributes = getattr(machine, "__dict__", {}).values()
+            attributes = getattr(unwrap(machine), "__dict__", {}).values()
             if any(isinstance(each, LOCK_TYPE) and each.locked() for each in attributes):
                 raise MachineNotSaved("snapshot() holds a lock, for which apply() may wait forever")
             if (commands := next(changes, [])) is None:
@@ -198,10 +200,10 @@ class _Run:
             return False
         if any(len(state.parts) > 1 for state in self.states):
             return False
-        return not isinstance(create_machine(self._factory).snapshot(), bytes | bytearray)
+        return not isinstance(_create(self._factory).snapshot(), bytes | bytearray)
 
     def _restored(self, parts: list[bytes]) -> Machine:
-        machine = create_machine(self._factory)
+        machine = _create(self._factory)
         _restore(machine, parts)
         return machine
 
@@ -250,7 +252,7 @@ class _Run:
         return self._is_state_shared() and self._is_state_shared()
 
     def _is_state_shared(self) -> bool:
-        idle, other = create_machine(self._factory), create_machine(self._factory)
+        idle, other = _create(self._factory), _create(self._factory)
         try:
             before, again = list(state_of(idle)), list(state_of(idle))
             for index, command in enumerate(self._commands, 1):
@@ -264,6 +266,11 @@ class _Run:
         return f"commands[{count - 1}] ({reprlib.repr(self._commands[count - 1])})"
 
 
+def _create(factory: Callable[[], Machine]) -> Machine:
+    """Create a machine whose calls each get their own copy of the context, as in a node."""
+    return bind_context(create_machine(factory))
+
+
 def _outcome(machine: Machine, command: bytes, index: int) -> object:
     result, error, _ = apply_command(machine, command, index)
     if error is None:
@@ -274,7 +281,7 @@ def _outcome(machine: Machine, command: bytes, index: int) -> object:
 def _state(machine: Machine) -> _State:
     method = getattr(machine, "digest", None)
     digest = PlainData(method()).value if callable(method) else None
-    attributes = PlainData(machine, with_class=True) if digest is None else None
+    attributes = PlainData(unwrap(machine), with_class=True) if digest is None else None
     return _State(list(state_of(machine)), digest, attributes)
 
 

@@ -108,13 +108,15 @@ def test_restore_may_return_its_machine_but_not_a_new_one():
         restore_state(bound, [])
 
 
-def test_decimal_settings_that_change_in_place_reach_no_other_call():
+@pytest.mark.parametrize("kind", [decimal.Context, type("Money", (decimal.Context,), {})])
+def test_decimal_settings_that_change_in_place_reach_no_other_call(kind):
     class Careless(Recorder):
         def apply(self, command, index):
             precision, decimal.getcontext().prec = decimal.getcontext().prec, 4
             return precision
 
-    with decimal.localcontext(prec=9) as application:
+    with decimal.localcontext():
+        decimal.setcontext(application := kind(prec=9))
         bound = bind_context(Careless())
         application.prec = 7
         assert (bound.apply(b"", 1), bound.apply(b"", 2), application.prec) == (9, 9, 7)

@@ -14,6 +14,7 @@ import pickle
 import re
 import sqlite3
 import threading
+from contextvars import ContextVar
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
@@ -480,3 +481,17 @@ def test_copy_that_restore_changes_is_reported():
     methods = {"apply": apply, "restore": restore, "snapshot": snapshot}
     with pytest.raises(AssertionError, match=r"a restore\(\) after the first part"):
         check_state_machine(changed(Adder, kvraft_snapshot_is_copy=True, **methods), COMMANDS)
+
+
+def test_each_call_gets_a_copy_of_the_context_as_in_a_node():
+    place, seen = ContextVar("place"), set()
+
+    class Careless(Adder):
+        def apply(self, command, index):
+            seen.add(place.get())
+            place.set("apply")
+            return super().apply(command, index)
+
+    place.set("test")
+    check_state_machine(Careless, COMMANDS)
+    assert seen == {place.get()} == {"test"}

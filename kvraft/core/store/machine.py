@@ -67,6 +67,17 @@ class Machine(Protocol):
         """Replace the whole state by one from `snapshot`; the parts may be split differently."""
 
 
+class MachineWrapper:
+    """The base class of a machine that passes its calls to the application's `machine`."""
+
+    machine: Machine
+
+
+def unwrap(machine: Machine) -> Machine:
+    """Return the application's own object, for access to its attributes."""
+    return machine.machine if isinstance(machine, MachineWrapper) else machine
+
+
 class Applied(NamedTuple):
     """The outcome of a command: the value that `Machine.apply` returned, or its exception."""
 
@@ -154,11 +165,9 @@ def state_of(machine: Machine) -> Iterator[bytes]:
     return iter(SnapshotParts(machine))
 
 
-def declares_copy(machine: object) -> bool:
+def declares_copy(machine: Machine) -> bool:
     """True if the parts after the first come from a copy. `__getattr__` cannot promise that."""
-    # An embedded node wraps the application's machine, which may change its declaration.
-    machine = getattr_static(machine, "_kvraft_wrapped", machine)
-    return getattr_static(machine, "kvraft_snapshot_is_copy", False) is True
+    return getattr_static(unwrap(machine), "kvraft_snapshot_is_copy", False) is True
 
 
 class SnapshotParts:
