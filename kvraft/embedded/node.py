@@ -346,6 +346,9 @@ class Node(DirectKeys, Generic[M]):
                 self._sockets.close()
                 self._sockets = None
             return
+        if abort:
+            # Disconnect first, because a killed process sends no errors for its pending requests.
+            running.client_port.abort()
         if abort or self._failed is not None:
             running.abort()
         self._notify_watches()

@@ -290,8 +290,7 @@ class RunningMember:
         self.member.abort()
         for listener in self._listeners:
             listener.close()
-        for connection in list(self.client_port.connections):
-            connection.abort()
+        self.client_port.abort()
 
     async def stop(self, *, transfer_leadership: bool = False) -> None:
         """Drain the clients' requests, then stop the member and release its addresses."""

@@ -108,10 +108,28 @@ async def create_server(
     """Like `loop.create_server`, for a socket that already listens."""
     if WINDOWS and isinstance(loop, BaseProactorEventLoop):
         return _ProactorServer(loop, factory, sock)
-    return await loop.create_server(factory, sock=sock, backlog=backlog)
+    server = await loop.create_server(factory, sock=sock, backlog=backlog)
+    return _SocketServer(loop, sock) if isinstance(loop, asyncio.BaseEventLoop) else server
 
 
-class _ProactorServer:
+class _SocketServer:
+    """Closes only the listening socket, so that each accepted connection still gets its protocol.
+
+    A closed `asyncio.Server` neither serves nor closes the connections that it has just accepted.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, sock: socket.socket) -> None:
+        self._loop = loop
+        self.sockets: tuple[socket.socket, ...] = (sock,)
+
+    def close(self) -> None:
+        for sock in self.sockets:
+            remove_reader(self._loop, sock)
+            sock.close()
+        self.sockets = ()
+
+
+class _ProactorServer(_SocketServer):
     """Accepts without the proactor's own server.
 
     That one stops permanently if a client resets its connection early, and binds its socket to the
@@ -124,18 +142,11 @@ class _ProactorServer:
         factory: Callable[[], asyncio.BaseProtocol],
         sock: socket.socket,
     ) -> None:
-        self._loop = loop
+        super().__init__(loop, sock)
         self._factory = factory
         self._starting: set[asyncio.Task[None]] = set()  # the loop holds tasks only weakly
-        self.sockets: tuple[socket.socket, ...] = (sock,)
         sock.setblocking(False)
         add_reader(loop, sock, self._accept, sock)
-
-    def close(self) -> None:
-        for sock in self.sockets:
-            remove_reader(self._loop, sock)
-            sock.close()
-        self.sockets = ()
 
     def _accept(self, sock: socket.socket) -> None:
         # `accept` raises once no connection is waiting. After any other error, the next poll

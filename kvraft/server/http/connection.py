@@ -239,11 +239,15 @@ class HttpConnection(Exchange, asyncio.Protocol):
         port = self.port
         port.connections.add(self)
         excess = len(port.connections) - port.max_connections
-        if port.draining or (excess > 0 and not port.make_room()):
+        if port.aborted:
+            self.abort()
+        elif port.draining or (excess > 0 and not port.make_room()):
             if excess > MAX_REJECTED_CONNECTIONS:
                 self.abort()
             else:
                 self._reject_and_close(OVERLOADED)
+        else:
+            port.hold_if_paused(self)
 
     def attach(self, transport: asyncio.Transport) -> None:
         """Start serving, without taking a slot of the port."""

@@ -150,7 +150,7 @@ async def listen(
 async def close_after_pending_accepts(listeners: Sequence[Listener]) -> None:
     """Close the listeners once each accepted connection has its protocol.
 
-    asyncio never closes a connection that it accepts in the same loop iteration as `close`.
+    The caller can then close all connections, because no further one appears.
     """
     loop = asyncio.get_running_loop()
     for listener in listeners:

@@ -11,35 +11,26 @@ input, the loss of the connection.
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from typing import Any
 
 
 class PausedConnection(asyncio.Protocol):
     """Replaces a connection on its transport, and buffers its events until `release`."""
 
     def __init__(self, connection: Any) -> None:
-        """`connection` is an `asyncio.Protocol` and a `port.PortConnection`."""
+        """`connection` is open. It is an `asyncio.Protocol` and a `port.PortConnection`."""
         self._connection = connection
-        self._transport: asyncio.Transport | None = None
+        self._transport: asyncio.Transport = connection.transport
         self._input: list[bytes] = []
         self._eof_received = False
         self._paused_writing: bool | None = None
         self._connection_lost_args: tuple[Exception | None] | None = None
-        self._released = False
-
-    def take(self, transport: asyncio.Transport) -> None:
-        """Replace the connection, which is already open."""
-        self._transport = transport
-        transport.pause_reading()
-        transport.set_protocol(self)
+        self._transport.pause_reading()
+        self._transport.set_protocol(self)
 
     def release(self) -> None:
         """Restore the connection, and replay the buffered events."""
-        self._released = True
         transport, connection = self._transport, self._connection
-        if transport is None:
-            # The event loop has not called `connection_made` yet.
-            return
         if self._connection_lost_args is not None:
             connection.connection_lost(*self._connection_lost_args)
             return
@@ -58,21 +49,10 @@ class PausedConnection(asyncio.Protocol):
 
     # --- asyncio ---------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take a connection that was accepted just before the pause."""
-        # uvloop's transports do not derive from asyncio's, they only behave like them.
-        transport = cast("asyncio.Transport", transport)
-        self._connection.connection_made(transport)
-        if self._released:
-            transport.set_protocol(self._connection)
-        else:
-            self.take(transport)
-
     def data_received(self, data: bytes) -> None:
         """Buffer input; the connection resumed reading in an iteration begun before the pause."""
         self._input.append(data)
-        if self._transport is not None:
-            self._transport.pause_reading()
+        self._transport.pause_reading()
 
     def eof_received(self) -> bool:
         self._eof_received = True

@@ -94,6 +94,7 @@ class Port(ConnectionSlots[PortConnection]):
         self.response_buffers = BufferPool(MAX_UNSENT_BYTES)
         self.stream_count = 0  # open HTTP/2 streams
         self.draining = False
+        self.aborted = False
         # This event is set when a draining port has lost its last connection.
         self._all_closed = asyncio.Event()
         self._paused_connections: list[PausedConnection] | None = None  # None unless paused
@@ -114,14 +115,9 @@ class Port(ConnectionSlots[PortConnection]):
         self.request_buffers.limit_bytes = request_bytes
         self.response_buffers.limit_bytes = response_bytes
 
-    def connection(self) -> HttpConnection | PausedConnection:
+    def connection(self) -> HttpConnection:
         """Create the protocol of a new connection: the factory for `listen`."""
-        connection = self.new_connection(self)
-        if self._paused_connections is None:
-            return connection
-        held = PausedConnection(connection)
-        self._paused_connections.append(held)
-        return held
+        return self.new_connection(self)
 
     def serve_routes_over_http2(self) -> None:
         """Serve all routes over HTTP/2, not only gRPC. Required if the TLS context prefers it."""
@@ -184,11 +180,14 @@ class Port(ConnectionSlots[PortConnection]):
         if self._paused_connections is None:
             self._paused_connections = []
             for connection in self.connections:
-                held = PausedConnection(connection)
-                held.take(connection.transport)
-                self._paused_connections.append(held)
+                self.hold_if_paused(connection)
             if self._timer is not None:
                 self._timer.cancel()
+
+    def hold_if_paused(self, connection: PortConnection) -> None:
+        """Include an open connection in the current pause, if there is one."""
+        if self._paused_connections is not None:
+            self._paused_connections.append(PausedConnection(connection))
 
     def resume(self) -> None:
         """Serve what clients have sent meanwhile."""
@@ -202,6 +201,12 @@ class Port(ConnectionSlots[PortConnection]):
             each.release()
 
     # --- shutdown ----------------------------------------------------------------------
+
+    def abort(self) -> None:
+        """Reset all connections, including those that the event loop is still accepting."""
+        self.aborted = True
+        for connection in list(self.connections):
+            connection.abort()
 
     async def drain(self, timeout_s: float) -> None:
         """Let running requests finish, end open-ended streams, then close all connections.

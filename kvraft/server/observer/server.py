@@ -252,8 +252,7 @@ class ObserverServer(ProxyServer):
         assert self._port is not None, "started"
         for listener in self._listeners:
             listener.close()
-        for connection in list(self._port.connections):
-            connection.abort()
+        self._port.abort()
 
     async def stop(self) -> None:
         """Finish the requests in progress, then disconnect from the source and from observers."""
