@@ -35,6 +35,11 @@ EXCERPT_BYTES: Final = 200
 class ClientError(KvraftError):
     """The base class of the client's exceptions."""
 
+    @property
+    def _is_permanent(self) -> bool:
+        """Whether the store is known to stay unavailable, so that a lock must not wait for it."""
+        return False
+
 
 class EtcdError(ClientError):
     """The server rejected a request: nothing has changed.

@@ -203,7 +203,7 @@ class LockBase:
                     return await self._contender.acquire(wait=wait)
             except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
                 # A stopped embedded node may be restarted, but a removed one cannot.
-                if not wait or getattr(error, "_is_permanent", False):
+                if not wait or error._is_permanent:
                     raise
                 self._last_error = str(error)
             if now_s() >= warn_at_s:

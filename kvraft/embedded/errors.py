@@ -39,7 +39,6 @@ class NodeFailed(NodeStopped):
 
     @property
     def _is_permanent(self) -> bool:
-        """Whether the node can never be started again, so that a lock must not wait for it."""
         return isinstance(self.__cause__, NodeRemoved)
 
 
