@@ -306,7 +306,15 @@ async def _add_member(
     for old in replaced:
         await _retry_change(partial(client.remove_member, format_id(old.id)))
         _log.info("removed %s, which this member replaces", _describe_member(old))
-    added = await _retry_change(partial(client.add_member, settings.initial_advertise_peer_urls))
+    urls = settings.initial_advertise_peer_urls
+    try:
+        added = await _retry_change(partial(client.add_member, urls))
+    except OutcomeUnknown as error:
+        # As in etcd, the response to a change that would endanger the quorum gives no reason.
+        raise OutcomeUnknown(
+            f"{error}; see that member's log. If another member is down, start it, remove it with"
+            " kvraftctl member remove, or replace it by joining with its --name"
+        ) from error
     others = tuple({*remote.members} - {*replaced})
     return JoinedCluster(Identity(parse_id(added.id), remote.cluster_id), others)
 

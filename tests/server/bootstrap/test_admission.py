@@ -322,3 +322,10 @@ async def test_a_name_that_another_process_has_reserved_is_not_added():
         with pytest.raises(JoinError, match="choose another --name"):
             await _admit(cluster.url)
         assert not cluster.changes()
+
+
+async def test_unexplained_rejection_of_an_addition_points_to_a_dead_member():
+    async with FakeCluster() as cluster:
+        cluster.intercept = lambda _: http_response(500, {"message": "Internal Server Error"})
+        reason = await admission.try_admit(_settings(cluster.url), no_context)
+    assert "Internal Server Error; see that member's log. If another member is down" in reason
