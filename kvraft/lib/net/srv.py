@@ -8,17 +8,21 @@ messages are Go's, since scripts match them.
 from __future__ import annotations
 
 import asyncio
+import io
 import socket
 import threading
 from concurrent.futures import Future
 from typing import Any, Final, NamedTuple
 
 import dns.exception
+import dns.inet
 import dns.message
 import dns.nameserver
 import dns.query
 import dns.resolver
 from dns.rdtypes.IN.SRV import SRV
+
+from kvraft.lib.net.lookup import RESOLVER_FILE
 
 # An SRV lookup may take this long. For each domain of the search list, the resolver may wait 2 s
 # for a dead name server before it tries the next server.
@@ -56,8 +60,8 @@ def look_up(name: str) -> list[SrvRecord]:
     Blocks for half a minute while a name server is silent. Raises SrvLookupError.
     """
     try:
-        resolver = dns.resolver.Resolver()
-    except (dns.exception.DNSException, OSError) as error:
+        resolver = _system_resolver()
+    except (dns.exception.DNSException, OSError, ValueError) as error:
         raise SrvLookupError(f"lookup {name}: no name server: {error}") from None
     servers = [str(server) for server in resolver.nameservers]
     where = f"lookup {name} on {servers[0]}:{resolver.port}" if servers else f"lookup {name}"
@@ -74,6 +78,22 @@ def look_up(name: str) -> list[SrvRecord]:
         SrvRecord(record.target.to_text(), record.port, record.priority, record.weight)
         for record in records
     ]
+
+
+def _system_resolver() -> dns.resolver.Resolver:
+    try:
+        return dns.resolver.Resolver()
+    except ValueError:
+        # dnspython rejects two things that libc skips: invalid UTF-8, and a server's host name.
+        with open(RESOLVER_FILE, encoding="utf-8", errors="replace") as lines:
+            usable = "".join(line for line in lines if not _is_invalid_name_server(line.split()))
+        resolver = dns.resolver.Resolver(configure=False)
+        resolver.read_resolv_conf(io.StringIO(usable))
+        return resolver
+
+
+def _is_invalid_name_server(words: list[str]) -> bool:
+    return len(words) > 1 and words[0] == "nameserver" and not dns.inet.is_address(words[1])
 
 
 async def find(name: str) -> list[SrvRecord]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from functools import partial
 
 import dns.message
 import dns.rcode
@@ -109,4 +110,17 @@ async def test_missing_resolver_configuration_is_reported(monkeypatch):
 
     monkeypatch.setattr(dns.resolver, "Resolver", fail)
     with pytest.raises(SrvLookupError, match=f"^lookup {NAME}: no name server: "):
+        await srv.find(NAME)
+
+
+@pytest.mark.parametrize("line", [b"# caf\xe9\n", b"nameserver dns.example.com\n"])
+async def test_unusable_line_of_the_resolver_configuration_is_skipped(tmp_path, monkeypatch, line):
+    path = tmp_path / "resolv.conf"
+    monkeypatch.setattr(srv, "RESOLVER_FILE", str(path))
+    monkeypatch.setattr(dns.resolver, "Resolver", partial(_RESOLVER, str(path)))
+    path.write_bytes(line + b"nameserver ::1\nsearch example.com\n")
+    resolver = srv._system_resolver()
+    assert (resolver.nameservers, str(*resolver.search)) == (["::1"], "example.com.")
+    path.write_bytes(line)
+    with pytest.raises(SrvLookupError, match="no name server"):
         await srv.find(NAME)
