@@ -10,6 +10,7 @@ import asyncio
 import os
 import socket
 import sys
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -31,7 +32,8 @@ from kvraft.server.discovery.settings import DiscoverySettings
 from kvraft.server.lifecycle import MemberServer
 
 MEMBER_NAME: Final = "discovery"
-_ROUTE_PROBE_ADDRESS: Final = "192.0.2.1"  # TEST-NET-1; nothing is ever sent there
+# These addresses are reserved for documentation, and nothing is ever sent there.
+_ROUTE_PROBES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 
 _log = logs.logger("discovery")
 
@@ -141,10 +143,12 @@ def own_url(listen_host: str, port: int) -> str:
 
 def _outward_address() -> str:
     """Return this machine's source address on the default route, or else 127.0.0.1."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
+    for family, address in _ROUTE_PROBES:
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
             # Connecting a datagram socket only looks up the route, and sends nothing.
-            probe.connect((_ROUTE_PROBE_ADDRESS, 9))
-        except OSError:
-            return "127.0.0.1"
-        return str(probe.getsockname()[0])
+            probe.connect((address, 9))
+            host: str = probe.getsockname()[0]
+            # A link-local address is useless without the name of each client's own interface.
+            if not host.startswith("fe80:"):
+                return host
+    return "127.0.0.1"

@@ -1,6 +1,6 @@
 """The entry point of the discovery service, and the settings of its embedded member."""
 
-import re
+import socket
 
 import pytest
 
@@ -28,8 +28,33 @@ def test_embedded_member_has_no_peers_and_no_listeners_by_default():
 def test_own_url_is_derived_from_the_listen_address():
     assert own_url("127.0.0.1", 80) == "http://127.0.0.1:80"
     assert own_url("::1", 80) == "http://[::1]:80"
+
+
+@pytest.mark.parametrize(
+    ("ipv4", "ipv6", "expected"),
+    [
+        ("10.0.0.1", "fd00::1", "10.0.0.1"),
+        ("", "fd00::1", "[fd00::1]"),
+        ("", "fe80::1", "127.0.0.1"),
+        ("", "", "127.0.0.1"),
+    ],
+)
+def test_wildcard_stands_for_the_source_of_a_default_route(monkeypatch, ipv4, ipv6, expected):
+    class Probe(socket.socket):
+        def __init__(self, family, _kind):
+            super().__init__()
+            self.source = ipv4 if family == socket.AF_INET else ipv6
+
+        def connect(self, _address):
+            if not self.source:
+                raise OSError("network is unreachable")
+
+        def getsockname(self):
+            return self.source, 0
+
+    monkeypatch.setattr(socket, "socket", Probe)
     for host in ("", "0.0.0.0", "::"):
-        assert re.fullmatch(r"http://[0-9.]+:8087", own_url(host, 8087))
+        assert own_url(host, 8087) == f"http://{expected}:8087"
 
 
 @pytest.mark.parametrize(
