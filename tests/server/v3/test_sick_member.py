@@ -227,13 +227,16 @@ async def test_member_with_a_mismatch_ends_every_call(reason, monkeypatch, tmp_p
             assert await failure(sick.call(method)) == errors.NOT_SENT
 
 
-async def test_reworded_history_mismatch_is_recognized():
-    async with Scripted(responds(412, "history mismatch: new advice")) as peer:
+@pytest.mark.parametrize("cause", ["history mismatch", "cluster ID mismatch"])
+async def test_reworded_mismatch_is_recognized_and_ends_renewals(cause):
+    async with Scripted(responds(412, f"request {cause}: new advice")) as peer:
         urls = {"a": f"http://127.0.0.1:{free_ports(1)[0]}", "b": peer.url}
-        async with kvraft.Node(name="a", peer_url=urls["a"], initial_cluster=urls) as node:
-            member = node.running_member.member
-            await until(lambda: member.rejection_reason)
-            assert member.rejection_reason == HISTORY_MISMATCH
+        options = {"initial_cluster": urls, "enable_v3": True, "client_url": "http://127.0.0.1:0"}
+        async with kvraft.Node(name="a", peer_url=urls["a"], **options) as node:
+            await until(lambda: node.running_member.member.rejection_reason)
+            url = node.client_url + "/v3/lease/keepalive"
+            async with aiohttp.request("POST", url, json={"ID": 1}) as response:
+                assert (response.status, cause in await response.text()) == (503, True)
 
 
 async def test_write_in_progress_is_not_reported_as_unsent(tmp_path):
