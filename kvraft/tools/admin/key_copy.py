@@ -15,6 +15,7 @@ import time
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from enum import Enum, StrEnum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from urllib.parse import quote
@@ -316,7 +317,22 @@ class _Writer:
             outcome = await self._put_v2(path, node, ttl)
         if not is_key and own_s < math.inf and outcome in (Outcome.RESTORED, Outcome.EXPIRED):
             self._deadlines_s[path] = deadline_s
+        if not is_key and outcome is Outcome.EXISTS and self._target.overwrite:
+            # A listing that fails must not stop the writes, since only a warning depends on it.
+            with suppress(WriteFailed):
+                await self._check_directory_ttl(path, should_expire=own_s < math.inf)
         return outcome
+
+    async def _check_directory_ttl(self, path: bytes, should_expire: bool) -> None:
+        """Warn if an existing directory expires although it should not, or the reverse."""
+        response = await self._send(Request("GET", f"{KEYS}{quote(path)}/?quorum=true"))
+        live = response.fields.get("node")
+        if isinstance(live, dict) and ("expiration" in live) != should_expire:
+            state = "stays without a TTL" if should_expire else "keeps its TTL, and will expire"
+            self._reporter.failure(
+                f"warning: the existing directory {printable(path)} {state}; "
+                "to change that, use kvraftctl updatedir"
+            )
 
     def _inherited_deadline_s(self, path: bytes) -> float:
         while self._deadlines_s and (path := path.rpartition(b"/")[0]):

@@ -223,3 +223,20 @@ async def test_keys_create_their_directories_unless_those_have_a_ttl(tmp_path, t
             assert (await tool("restore-keys", file, "/app", *endpoint)).code == 0
             written = [(await anext(events)).node.key for _ in range(4)]
         assert written == ["/app/web/key", "/app/session", "/app/session/sub/key", "/app/empty"]
+
+
+@pytest.mark.asyncio
+async def test_overwrite_warns_of_directories_that_keep_a_different_ttl(tmp_path, tool):
+    async with serving(tmp_path) as (client,), Client(client.member.url) as v2:
+        await v2.set("/app/key", "1")
+        await v2.make_dir("/session", ttl=900)
+        file, endpoint = tmp_path / "before", ("-C", client.member.url)
+        await tool("backup", "--out", file, *endpoint)
+        words = ("restore-keys", file, "/", "--overwrite", *endpoint)
+        assert (await tool(*words)).err == ""
+        await v2.update_dir("/app", ttl=900)
+        await v2.update_dir("/session", ttl=None)
+        for result in (await tool(*words, "--dry-run"), await tool(*words)):
+            assert result.code == 0
+            assert "directory /app keeps its TTL" in result.err
+            assert "directory /session stays without a TTL" in result.err
