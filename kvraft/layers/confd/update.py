@@ -154,6 +154,8 @@ class Updater:
                 batch.add(resource, listing)
             if noop:
                 self._log_noop(group, batch.changes)
+                if pending:
+                    log.warning("Noop mode enabled. The reload of %s stays pending", first.dest)
                 if batch.changes and check_lock is None and self._lock is None:
                     # `reload_lock` is set, but the backend has no locks. Let `make` raise the same
                     # error as in a real run.

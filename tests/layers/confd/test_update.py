@@ -11,6 +11,8 @@ from kvraft.client.errors import LockLost
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.errors import RETRY_S, ReloadFailed
+from kvraft.layers.confd.logger import log
+from kvraft.layers.confd.staged_file import ReloadMarker
 from kvraft.layers.confd.update import RunSettings, Updater
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from tests.layers.confd.fakes import DEFAULT_SETTINGS, FakeStore, resource, updater_for
@@ -227,3 +229,16 @@ def test_noop_rejects_a_lock_that_the_backend_lacks(tmp_path):
     updater = Updater(store, None, Commands(), RunSettings(noop=True))
     with pytest.raises(KvraftError, match="reload_lock requires -backend etcd"):
         updater.make((config,), [store.read(config.store_keys)])
+
+
+def test_noop_reports_a_pending_reload_and_leaves_it_pending(tmp_path, monkeypatch):
+    config, warnings = resource(tmp_path, reload_cmd="exit 1"), []
+    monkeypatch.setattr(log, "warning", lambda text, *values: warnings.append(text % values))
+    make(config, settings=RunSettings(sync_only=True))
+    make(config, settings=RunSettings(noop=True))
+    assert "reload of" not in warnings[-1]
+    marker = ReloadMarker(config.dest)
+    marker.set()
+    assert make(config, settings=RunSettings(noop=True)) == 0
+    assert warnings[-1].endswith(f"The reload of {config.dest} stays pending")
+    assert marker.is_set()
