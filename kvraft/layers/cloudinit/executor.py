@@ -313,8 +313,9 @@ def _set_mask(step: Mask | Unmask, tree: RootDirectory) -> bool:
 def _mask(path: str) -> None:
     with suppress(FileNotFoundError):
         os.unlink(path)
-    os.makedirs(os.path.dirname(path), _DIRECTORY_MODE, exist_ok=True)
-    os.symlink(_DEV_NULL, path)
+    with ExitStack() as directories:
+        _make_directories(os.path.dirname(path), directories)
+        os.symlink(_DEV_NULL, path)
 
 
 def _unmask(path: str) -> bool:

@@ -152,6 +152,8 @@ def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
     if settings.dry_run:
         for step in todo:
             _print(str(step))
+        if not tree.is_this_host and any(isinstance(step, RunCommand) for step in todo):
+            _print_error(str(NotApplied("the `run` steps: commands are skipped with --root")))
         return 1 if _report_obstacles(text, todo, tree) else 0
     executor.apply(todo, tree, _print)
     return 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import gzip
 import hashlib
+import itertools
 import json
 import os
 import re
@@ -691,3 +692,123 @@ def test_owner_may_come_from_the_name_service_of_this_host(tmp_path, monkeypatch
     render(tmp_path, text, status=1)  # another system has other accounts
     assert run("--from-file", tmp_path / "document") == 0
     assert (tmp_path / "a").exists()
+
+
+def test_dry_run_says_that_commands_are_skipped_only_with_root(tmp_path, capsys):
+    render(tmp_path, HOST, "--dry-run")
+    assert "commands are skipped with --root" in capsys.readouterr().err
+    assert run("--from-file", tmp_path / "document", "--dry-run") == 0
+    render(tmp_path, "#cloud-config\nhostname: a\n", "--dry-run")
+    assert "skipped" not in capsys.readouterr().err
+
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="changing an owner needs root")
+OLD_ACCESS = (11, 12, 0o2750)
+
+
+def access(path):
+    status = path.stat()
+    return status.st_uid, status.st_gid, status.st_mode & 0o7777
+
+
+def make_old_file(path):
+    path.write_text("old\n")
+    os.chown(path, *OLD_ACCESS[:2])
+    path.chmod(OLD_ACCESS[2])
+
+
+@pytest.mark.ci
+@needs_root
+@pytest.mark.parametrize("way", ["write", "append", "append twice", "append to link", "ignition"])
+@pytest.mark.parametrize("exists", [False, True])
+def test_file_gets_the_given_owner_group_and_mode_and_only_append_keeps_others(
+    tmp_path, way, exists
+):
+    etc = tmp_path / "root/etc"
+    etc.mkdir(parents=True)
+    (etc / "passwd").write_text("app:x:21:99:\n")
+    (etc / "group").write_text("app:x:22:\n")
+    (etc / "link").symlink_to("file")
+    names = {None: "", 0: "root", 21: "app", 22: "app"}
+    defaults = OLD_ACCESS if exists and "append" in way else (0, os.getegid(), 0o644)
+    for given in itertools.product((None, 0, 21), (None, 0, 22), (None, 0, 0o4710)):
+        uid, gid, mode = given
+        if exists:
+            make_old_file(etc / "file")
+        file = {"path": "/etc/link" if "link" in way else "/etc/file"}
+        if way == "ignition":
+            fields = ("user", {"id": uid}), ("group", {"id": gid}), ("mode", mode)
+            file |= itertools.compress(fields, [each is not None for each in given])
+            storage = {"files": [file | {"filesystem": "root"}]}
+            text = json.dumps({"ignition": {"version": "2.0.0"}, "storage": storage})
+        else:
+            file |= {"content": "new\n", "append": "append" in way}
+            first = file | {"owner": f"{names[uid]}:{names[gid]}".rstrip(":")}
+            first |= {} if mode is None else {"permissions": f"{mode:04o}"}
+            entries = [first, file] if "twice" in way else [first]
+            text = f"#cloud-config\nwrite_files: {json.dumps(entries)}"
+        expected = tuple(
+            old if new is None else new for old, new in zip(defaults, given, strict=True)
+        )
+        for _boot in range(2):
+            render(tmp_path, text)
+            assert access(etc / "file") == expected, text
+        (etc / "file").unlink()
+
+
+@pytest.mark.ci
+@needs_root
+@pytest.mark.parametrize(
+    "text",
+    [
+        GUIDE.read_text() + "\nmanage_etc_hosts: localhost\n",
+        HOST,
+        (
+            '{"ignition": {"version": "2.0.0"}, '
+            '"networkd": {"units": [{"name": "a.network", "contents": "x"}]}, '
+            '"systemd": {"units": [{"name": "a.service", "contents": "x", '
+            '"dropins": [{"name": "a.conf", "contents": "x"}]}]}}'
+        ),
+        "#!/bin/sh\n",
+    ],
+    ids=["sections", "units", "ignition", "script"],
+)
+def test_generated_files_belong_to_root_whatever_they_replace(tmp_path, capsys, text):
+    for _boot in range(2):
+        root = render(tmp_path, text)
+        written = re.findall("^write /(.*)", capsys.readouterr().out, re.MULTILINE)
+        assert len(written) >= 3
+        for path in map(root.joinpath, written):
+            mode = 0o744 if path.name.isdecimal() else 0o600 if path.name == "hello" else 0o644
+            assert access(path) == (0, os.getegid(), mode), path
+            make_old_file(path)
+
+
+def test_new_directories_and_append_records_are_protected_without_a_umask(tmp_path):
+    (tmp_path / "root").mkdir()
+    (tmp_path / "root/a").write_text("80")
+    text = """#cloud-config
+write_files: [{path: /a, content: x, append: true}, {path: /b/c, owner: "21:22"}]
+coreos: {units: [{name: a.service, mask: true}]}
+"""
+    umask = os.umask(0)
+    try:
+        root = render(tmp_path, text)
+    finally:
+        os.umask(umask)
+    owner = access(root)[:2]
+    (record,) = root.glob("var/lib/coreos-cloudinit/appended/*")
+    assert access(record) == (*owner, 0o600)
+    assert {access(path) for path in root.rglob("*") if path.is_dir()} == {(*owner, 0o755)}
+
+
+def test_unmasking_removes_only_masks(tmp_path):
+    units = tmp_path / "root/run/systemd/system"
+    units.mkdir(parents=True)
+    (units / "real.service").write_text("[Unit]")
+    (units / "empty.service").touch()
+    for name, target in (("masked", "/dev/null"), ("alias", "real.service"), ("dangling", "none")):
+        (units / f"{name}.service").symlink_to(target)
+    entries = [{"name": name, "runtime": True} for name in (*os.listdir(units), "absent.service")]
+    render(tmp_path, f"#cloud-config\ncoreos: {json.dumps({'units': entries})}")
+    assert sorted(os.listdir(units)) == ["alias.service", "dangling.service", "real.service"]
