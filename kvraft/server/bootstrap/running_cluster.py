@@ -356,10 +356,16 @@ async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> 
         writer.close()
 
 
-def log_removal() -> None:
+def log_removal(*, has_diverged: bool = False) -> None:
     """Log that this member has been permanently removed."""
     _log.error("the member has been permanently removed from the cluster")
-    _log.info("the data-dir used by this member must be removed.")
+    if has_diverged:
+        _log.warning(
+            "keep this member's data: the cluster that removed it has another history, so this may"
+            " be the only copy of some writes (see docs/troubleshooting.md)"
+        )
+    else:
+        _log.info("the data-dir used by this member must be removed.")
 
 
 # --- a member whose peer URLs have changed -------------------------------------------------

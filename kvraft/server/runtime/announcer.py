@@ -58,14 +58,14 @@ class Announcer:
         self._log_cluster_version(status)
         return leader_changed
 
-    def log_removal(self) -> None:
+    def log_removal(self, *, has_diverged: bool = False) -> None:
         """Log, once, that this member has been removed."""
         if not self._removal_logged:
             # The import is late because few members are ever removed.
             from kvraft.server.bootstrap.running_cluster import log_removal
 
             self._removal_logged = True
-            log_removal()
+            log_removal(has_diverged=has_diverged)
 
     def _log_leadership(self, status: RaftStatus) -> bool:
         term, previous_leader, _ = self._logged_leadership

@@ -52,7 +52,7 @@ from kvraft.server.runtime.disk_queue import MakeQueue
 from kvraft.server.runtime.driver import Driver
 from kvraft.server.runtime.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameEncoder
-from kvraft.server.transport.handshake import CLUSTER_MISMATCH
+from kvraft.server.transport.handshake import CLUSTER_MISMATCH, REMOVED_BY_OTHER_HISTORY
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import (
     Document,
@@ -628,6 +628,8 @@ class Member:
             _peer_log.info("the connection with %s became active", format_id(member))
         else:
             _peer_log.warning("the connection with %s is inactive: %s", format_id(member), reason)
+            if REMOVED_BY_OTHER_HISTORY in reason:
+                self._announcer.log_removal(has_diverged=True)
 
 
 def _format_timestamp(moment: datetime) -> str:

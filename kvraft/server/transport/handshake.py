@@ -28,6 +28,8 @@ SNAPSHOT_PATH = "/raft/snapshot"
 OBSERVE_PATH = "/raft/observe"
 STATUS_REMOVED: Final = 410
 """The status by which a member learns that it has been removed."""
+REMOVED_BY_OTHER_HISTORY: Final = "removed member, whose history differs"
+"""The reason by which a removed member learns that it may have writes that its peers lack."""
 CLUSTER_MISMATCH: Final = "request cluster ID mismatch"
 """The reason by which a member learns that its peer belongs to another cluster."""
 _MAX_URLS: Final = 64

@@ -27,7 +27,9 @@ from kvraft.server.transport.codec import FrameDecoder, MalformedFrame
 from kvraft.server.transport.handshake import (
     OBSERVE_PATH,
     POSITION_HEADER,
+    REMOVED_BY_OTHER_HISTORY,
     SNAPSHOT_PATH,
+    STATUS_REMOVED,
     STREAM_PATH,
     UPGRADE_RESPONSE,
     VERIFY_HEADER,
@@ -270,7 +272,11 @@ class PeerConnection(asyncio.Protocol):
         if member is None:
             rejection = rejection_of(hello, port.cluster_id, port.member_id, lambda _: False)
             return rejection or (404, "an observer accepts no streams from members")
-        return rejection_of(hello, port.cluster_id, port.member_id, member.is_removed)
+        rejection = rejection_of(hello, port.cluster_id, port.member_id, member.is_removed)
+        is_removed = rejection is not None and rejection[0] == STATUS_REMOVED
+        if is_removed and contradict(self._own_marks(), hello.marks):
+            return STATUS_REMOVED, REMOVED_BY_OTHER_HISTORY
+        return rejection
 
     def _respond(
         self, status: int, headers: str, body: bytes, *, head_only: bool, keep_alive: bool

@@ -13,7 +13,7 @@ from jepsen_like.campaign.checks import HISTORY_MISMATCH
 from jepsen_like.cluster.members import free_ports, wait_until
 from tests.server.transport.authority import Authority
 from tests.support.loops import until
-from tests.system.integration.support import log_of, put, secure, wait_for_log
+from tests.system.integration.support import log_of, put, run_member, secure, wait_for_log
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -126,6 +126,23 @@ def test_paused_leader_stops_serving_when_it_finds_a_second_history(start_cluste
     leader.process.send_signal(signal.SIGCONT)
     assert_isolated(leader)
     assert [counts(member) for member in majority] == [{"/new": 30}] * 2
+
+
+def test_survivor_that_the_second_history_has_removed_advises_keeping_its_data(start_cluster):
+    cluster = start_cluster(3)
+    survivor, *majority = cluster.members
+    write(cluster.members, "old", 10)
+    own_id = survivor.call("GET", "/v2/stats/self").body["id"]
+    cluster.kill()
+    for member in majority:
+        unmount(member.data_dir)
+    start_all(majority)
+    remove = partial(majority[0].call, "DELETE", f"/v2/members/{own_id}")
+    wait_until("the survivor is removed", lambda: remove().status in (204, 410))
+    write(majority, "new", 4)
+    done = run_member(survivor)
+    assert (done.returncode, "must be removed" in done.stderr) == (0, False)
+    assert "keep this member's data" in done.stderr
 
 
 @pytest.mark.asyncio
