@@ -286,7 +286,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _boolean(
                 "enable-v3",
                 "Also serve etcd's v3 API, once all members have this flag, or a majority of a "
-                "new cluster; releases before 0.4.0 cannot open the data after that",
+                "new cluster; this changes the data format permanently",
             ),
             _keyword(
                 "reported-version",
