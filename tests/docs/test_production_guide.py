@@ -4,6 +4,8 @@ import os
 import re
 import shutil
 import ssl
+import subprocess
+import sys
 import time
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPSConnection, IncompleteRead
@@ -12,6 +14,8 @@ import pytest
 
 import kvraft
 from jepsen_like.cluster.members import wait_until
+from kvraft.core.mvcc.messages import PutRequest
+from kvraft.core.store.request import Op
 from tests.docs import markdown
 from tests.docs.guide_site import (
     PASSWORD,
@@ -25,6 +29,7 @@ from tests.docs.runner import ROOT
 from tests.docs.writer import Rejected, Writer, encode
 from tests.support.admin import row
 from tests.system.packaging.debian import package
+from tests.tools.admin.recorded import RecordedCluster
 
 pytestmark = [pytest.mark.linux, pytest.mark.etcdctl, pytest.mark.timeout(600)]
 
@@ -81,6 +86,26 @@ def check_backup_job(site):
     assert (backups / "2.backup").exists()
     metric, _ = report.read_text().split()
     assert metric in (site.root / "etc/prometheus/alerts.yml").read_text()
+
+
+@pytest.mark.parametrize("api", ["v2", "v3", "neither"])
+def test_backup_job_prunes_and_reports_only_if_the_store_has_keys(tmp_path, api):
+    with closing(RecordedCluster(tmp_path / "data", enable_v3=True)) as cluster:
+        if api == "v2":
+            cluster.v2(Op.SET, b"/key")
+        elif api == "v3":
+            cluster.v3(put=PutRequest(b"key"))
+    script = OPERATING.read_text().split("backup.sh -->\n```bash\n")[1].split("```")[0]
+    script = re.sub(r"/root/cluster|/var/backups/kvraft|/var/lib/\S+", str(tmp_path), script)
+    (tmp_path / "admin.env").write_text(f'kvraft() {{ "{sys.executable}" -m kvraft "$@"; }}')
+    old = tmp_path / "old.backup"
+    old.touch()
+    os.utime(old, (0, 0))
+    code = subprocess.call(
+        ["sh", "-c", script.replace("--out", f"--data-dir {cluster.path} --out")]
+    )
+    expected = (1, True, False) if api == "neither" else (0, False, True)
+    assert (code, old.exists(), (tmp_path / "kvraft.prom").exists()) == expected
 
 
 def check_rollout_of_bad_setting(site):
