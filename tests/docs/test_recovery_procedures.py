@@ -36,7 +36,6 @@ def checked_content(site, options=""):
 @pytest.mark.parametrize("has_wal_dir", [False, True])
 def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
     (save, force), (restore, start) = blocks_of("Quorum loss"), blocks_of("Cluster restore")
-    wal_flag = "--wal-dir /var/lib/wal" if has_wal_dir else ""
     with closing(Site(tmp_path)) as site:
         survivor, *others = site.machines
         connection = f"{survivor.client_url} {V2_TLS.replace('-file ', f'-file {tmp_path}/')}"
@@ -62,10 +61,11 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
         expect_everywhere("bad")
         saved, latest = content_of("/var/backups/monday.backup"), checked_content(site)
         site.on_each(restore)
+        # Repeat the restore, as after an interruption.
+        printed, *_ = site.on_each([*restore[:-1], f"{restore[-1]} 2>&1"])
         # The old files show that the backup is outdated, although it has as many keys.
-        old_files = f"/var/lib/kvraft/replaced-* {wal_flag and f'{wal_flag}/replaced-*'}"
+        (old_files,) = re.findall(r"run: kvraft verify (.*)", printed)
         assert content_of(old_files) == latest != saved
-        site.on_each(restore)  # as after an interruption
         site.on_each(start)
         expect_everywhere("good")
         assert checked_content(site) == saved
@@ -78,11 +78,12 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
             site.run(force, survivor)
         for machine in others:
             machine.kill()
-        noted = site.run([line.replace("--out", f"{wal_flag} --out") for line in save], survivor)
+        noted = site.run(save, survivor)
         site.run(force[:-1], survivor)
         site.run(force, survivor)
         expect("get --quorum /key", "newer")
-        assert content_of(f"/var/lib/kvraft {wal_flag}") == row(noted, "content")
+        forced = content_of("/var/lib/kvraft --env-file /etc/kvraft/kvraft.env")
+        assert forced == row(noted, "content")
         assert len(site.v2("member list").splitlines()) == 1
 
 
