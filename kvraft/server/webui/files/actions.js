@@ -4,7 +4,8 @@
 import { isText, secondsLeft } from "./api.js";
 import { copyText, shellCommands } from "./commands.js";
 import { chooseFile, showDialog } from "./dialog.js";
-import { canEdit, count, h } from "./dom.js";
+import { canEdit, count, field, h } from "./dom.js";
+import { changeKey } from "./editor.js";
 import { cleanKey, isDirectory } from "./paths.js";
 import { exportKey, importFile, renameKey } from "./transfer.js";
 
@@ -32,14 +33,8 @@ export function menuActions(space, path, node) {
 export const displayName = (space, path) => (space.api === "v2" ? cleanKey(path) : path || "v3");
 
 function ttlField(label, value) {
-  const attributes = {
-    name: "ttl",
-    inputmode: "numeric",
-    pattern: "0*[1-9][0-9]*",
-    title: "A positive integer",
-    autocomplete: "off",
-  };
-  return h("label", null, `${label} (empty: no expiry)`, h("input", { ...attributes, value }));
+  const rules = { inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A positive integer" };
+  return field(`${label} (empty: no expiry)`, "ttl", { ...rules, value });
 }
 
 export function createKey(space, directory) {
@@ -48,12 +43,7 @@ export function createKey(space, directory) {
       ? "End the name with a slash to create an empty directory."
       : "A key with a TTL gets a lease of its own.";
   const content = [
-    h(
-      "label",
-      null,
-      `Name in ${displayName(space, directory)}`,
-      h("input", { name: "name", required: true, autocomplete: "off" }),
-    ),
+    field(`Name in ${displayName(space, directory)}`, "name", { required: true }),
     h("label", null, "Value", h("textarea", { name: "value", rows: 4 })),
     ttlField("TTL in seconds"),
     h("p", { class: "hint" }, hint),
@@ -65,13 +55,17 @@ export function createKey(space, directory) {
 }
 
 function changeTtl(space, path, node) {
-  const act = async ({ ttl }) => {
+  const write = async ({ ttl }, _, signal) => {
     const current = isDirectory(path) ? null : ((await space.read(path)) ?? node);
+    if (signal.aborted) return null;
     const content = current ? { value: current.value } : { dir: true };
     const conditions = current ? { prevIndex: current.modifiedIndex } : { prevExist: true };
     await space.write(path, { ...content, ...(ttl && { ttl }) }, conditions);
     return {};
   };
+  // A refresh, or this write if the browser repeats it, can change the index.
+  const act = (...args) =>
+    write(...args).catch((error) => (error.isConflict ? write(...args) : Promise.reject(error)));
   return showDialog(
     `Change the TTL of ${cleanKey(path)}`,
     ttlField("TTL in seconds from now", secondsLeft(node)),
@@ -85,8 +79,11 @@ async function deleteKey(space, path, node, warning = "") {
   const contents = isDirectory(path) ? ` with ${count(base.count, "key")} in it` : "";
   const title = `Delete ${displayName(space, path)}${contents}?`;
   const onError = (error) =>
-    error.isConflict && isDirectory(path) ? error : Promise.reject(error);
-  const act = () => space.remove(path, base).then(() => ({}), onError);
+    error.isConflict && space.api === "v3" ? error : Promise.reject(error);
+  const act = async () =>
+    (await (isDirectory(path)
+      ? space.remove(path, base).catch(onError)
+      : changeKey(space, path, base, null))) ?? {};
   const result = await showDialog(
     title,
     h("p", null, warning, "This cannot be undone."),

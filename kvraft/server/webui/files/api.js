@@ -1,6 +1,7 @@
 // HTTP requests to the member that serves this page, and their errors.
 
 const COMPARE_FAILED = 101;
+const CONFLICTS = [100, COMPARE_FAILED, 105, 108]; // also: not found, exists, not empty
 
 /**
  * By API: `{name, password}`, or null before a login. They are kept until the page is reloaded or
@@ -29,6 +30,7 @@ export class ApiError extends Error {
     this.code = body.errorCode ?? body.code;
     this.reason = body.cause ?? "";
     this.index = body.index;
+    this.isConflict = CONFLICTS.includes(body.errorCode);
     this.needsLogin = needsLogin;
     // The user changed during the request.
     this.isOutdated = this.needsLogin && user !== credentials[api];
@@ -48,26 +50,39 @@ export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 export const utf8Bytes = (text) => unescape(encodeURIComponent(text.toWellFormed()));
 
 /** Await a response or its body. Browsers report a lost connection as a TypeError. */
-export async function receive(promise) {
+export async function receive(promise, isWrite) {
   try {
     return await promise;
   } catch (error) {
-    throw error instanceof TypeError ? new ConnectionError("Cannot reach the member.") : error;
+    const text = `Cannot reach the member.${isWrite ? " The change may have been applied." : ""}`;
+    throw error instanceof TypeError ? new ConnectionError(text) : error;
   }
+}
+
+let reads = new AbortController();
+
+/** End the pending reads of the display, which may wait on dead connections. */
+export function abortReads() {
+  reads.abort(Object.assign(new ConnectionError("Reconnecting …"), { isOutdated: true }));
+  reads = new AbortController();
 }
 
 /** A v2 request has the credentials of `user`; a v3 request has that user's `token`. */
 export async function request(
   method,
   url,
-  { api = "v2", user = credentials[api], token, body, signal } = {},
+  { api = "v2", user = credentials[api], token, body, signal, isWrite = method !== "GET" } = {},
 ) {
   const authorization =
     api === "v3" ? token : user && `Basic ${btoa(utf8Bytes(`${user.name}:${user.password}`))}`;
   const headers = authorization ? { Authorization: authorization } : {};
   if (api === "v3") headers["Content-Type"] = "application/json"; // a login behind a proxy needs it
+  if (!isWrite && !url.endsWith("quorum=true")) signal ??= reads.signal;
   // `no-store` also keeps a second tab from waiting for the first tab's response.
-  const response = await receive(fetch(url, { method, headers, body, signal, cache: "no-store" }));
+  const response = await receive(
+    fetch(url, { method, headers, body, signal, cache: "no-store" }),
+    isWrite,
+  );
   if (response.ok) return response;
   const text = await receive(response.text());
   let error;

@@ -1,7 +1,7 @@
 // Modal dialogs. A dialog stays open, and keeps its input, until its action succeeds.
 
 import { credentials } from "./api.js";
-import { h, submitOnCtrlEnter } from "./dom.js";
+import { buttonRow, field, h, submitOnCtrlEnter } from "./dom.js";
 import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
 
@@ -11,8 +11,8 @@ const pendingLogins = {};
 
 /**
  * Show a dialog. Resolves with the result of `act` on the field values, or null if the user
- * cancels. If `act` fails, the dialog shows the error. `act` may report progress, and returns null
- * if it did nothing.
+ * cancels. If `act` fails, the dialog shows the error. `act` may report progress, gets a signal
+ * for Cancel, and returns null if it did nothing.
  */
 export function showDialog(
   title,
@@ -26,6 +26,7 @@ export function showDialog(
       status.textContent = text;
       status.className = tone;
     };
+    const closed = new AbortController();
     let running = null;
     let result = null;
     const submit = async (event) => {
@@ -33,7 +34,7 @@ export function showDialog(
       if (running) return;
       report("");
       const fields = Object.fromEntries(new FormData(form));
-      running = withLogin(() => act(fields, report));
+      running = withLogin(() => (dialog.open ? act(fields, report, closed.signal) : null));
       try {
         result = await running;
         if (result !== null) dialog.close();
@@ -47,23 +48,23 @@ export function showDialog(
       h("button", { type: "submit", class: danger ? "primary danger" : "primary" }, submitLabel),
     ];
     const handlers = { onsubmit: submit, onkeydown: submitOnCtrlEnter };
-    const form = h(
-      "form",
-      handlers,
-      h("h2", null, title),
-      content,
-      status,
-      h("p", { class: "buttons" }, buttons),
-    );
+    const form = h("form", handlers, h("h2", null, title), content, status, buttonRow(buttons));
     const dialog = h("dialog", { "aria-label": title }, form);
     dialog.addEventListener("close", () => {
+      closed.abort();
       dialog.remove();
-      resolve(running ?? result); // a running action continues without the dialog
+      resolve(
+        running?.then((late) => late && { text: "It was too late to cancel.", ...late }) ?? result,
+      );
     });
     document.body.append(dialog);
     dialog.showModal();
   });
 }
+
+/** Whether the user confirms a risky step. */
+export const confirmRisk = async (title, text, label) =>
+  (await showDialog(title, text && h("p", null, text), label, { danger: true })) !== null;
 
 /** Run `act`. If permission is denied, prompt for a login and retry. */
 export async function withLogin(act) {
@@ -89,18 +90,8 @@ export function login(api) {
         ? `Permission denied for ${current}.`
         : `The ${api} API of this cluster requires a user name and a password.`,
     ),
-    h(
-      "label",
-      null,
-      "User",
-      h("input", { name: "name", required: true, autocomplete: "username" }),
-    ),
-    h(
-      "label",
-      null,
-      "Password",
-      h("input", { name: "password", type: "password", autocomplete: "current-password" }),
-    ),
+    field("User", "name", { required: true, autocomplete: "username" }),
+    field("Password", "password", { type: "password", autocomplete: "current-password" }),
   ];
   const act = async (user) => {
     if (!(await { v2, v3 }[api].checkLogin(user))) throw new Error("Wrong user name or password.");

@@ -63,10 +63,22 @@ function updateElement(current, next) {
 
 const POINTER_POLL_MS = 50;
 let isPointerDown = false;
-addEventListener("pointerdown", () => (isPointerDown = true), true);
-for (const end of ["pointerup", "pointercancel"]) {
+addEventListener("pointerdown", ({ button }) => (isPointerDown = button === 0), true);
+// A context menu swallows the `pointerup`.
+for (const end of ["pointerup", "pointercancel", "contextmenu"]) {
   addEventListener(end, () => setTimeout(() => (isPointerDown = false)), true);
 }
+
+// The first click of a double click can put another control under the second, so ignore that.
+let isAction = false;
+function ignoreRepeat(event) {
+  if (event.detail < 2) isAction = false;
+  isAction ||= event.target.closest(":is(dialog, #details) button:not([aria-expanded])");
+  if (event.detail < 2 || !isAction) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+for (const type of ["mousedown", "click"]) addEventListener(type, ignoreRepeat, true);
 
 /**
  * Throttles `draw` to once per `ms`. It never runs during a click, whose target it could change.
@@ -101,7 +113,7 @@ export function saveAs(name, text) {
   setTimeout(() => URL.revokeObjectURL(url), 60000); // the browser may prompt for a location first
 }
 
-// --- components ----------------------------------------------------------------------------
+// --- components ---
 
 /** One of the symbols in index.html. */
 export const icon = (name) =>
@@ -111,6 +123,11 @@ export const hint = (text) => h("span", { class: "hint" }, text);
 export const strong = (text) => h("strong", null, text);
 export const button = (label, onclick, attributes) =>
   h("button", { ...attributes, onclick }, label);
+export const buttonRow = (...buttons) => h("p", { class: "buttons" }, buttons);
+export const field = (label, name, attributes) =>
+  h("label", null, label, h("input", { name, autocomplete: "off", ...attributes }));
+export const checkbox = (label, attributes) =>
+  h("label", null, h("input", { type: "checkbox", ...attributes }), label);
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
 
 const TAIL = /.{8}$/su; // the end of a name, which often is all that tells it from its neighbors
@@ -169,7 +186,7 @@ export function table(columns, rows) {
   );
 }
 
-// --- numbers -------------------------------------------------------------------------------
+// --- numbers ---
 
 export const number = new Intl.NumberFormat("en").format;
 

@@ -1,9 +1,30 @@
 // The value editor. It never overwrites a concurrent write.
 
-import { isText } from "./api.js";
-import { showDialog, withLogin } from "./dialog.js";
-import { h, strong, submitOnCtrlEnter } from "./dom.js";
+import { isText, utf8Bytes } from "./api.js";
+import { confirmRisk, withLogin } from "./dialog.js";
+import { buttonRow, h, hint, strong, submitOnCtrlEnter } from "./dom.js";
 import { commonEnds, formatJson } from "./values.js";
+
+const MAX_RETRIES = 5; // each needs another refresh within one round trip
+
+/** A refresh of a v2 TTL changes the index, but is not a conflict. */
+export const isRefresh = (base, node) =>
+  base?.expiration && node?.expiration && base.value === node.value && isText(node.value);
+
+/** Replace the version `base` of a key, or delete it if `content` is null. */
+export async function changeKey(space, path, base, content, retries = MAX_RETRIES) {
+  try {
+    await (content ? space.replace(path, base, content) : space.remove(path, base));
+  } catch (error) {
+    if (!error.isConflict) throw error;
+    const node = await space.read(path, true);
+    // After a lost response, the browser or the user repeats a change that was applied.
+    const bytesOf = (of) => of && (of.dir ?? of.bytes ?? utf8Bytes(of.value));
+    if (bytesOf(node) === bytesOf(content)) return;
+    if (!retries || !isRefresh(base, node)) throw error;
+    await changeKey(space, path, node, content, retries - 1);
+  }
+}
 
 /** Whether to write `text`: the user must confirm invalid JSON over a JSON object or list. */
 export async function confirmValue(node, text) {
@@ -12,14 +33,8 @@ export async function confirmValue(node, text) {
     JSON.parse(text);
     return true;
   } catch (error) {
-    const warning = h(
-      "p",
-      null,
-      `The current value is valid JSON, but the new value is not: ${error.message}`,
-    );
-    return (
-      (await showDialog("Save invalid JSON?", warning, "Save anyway", { danger: true })) !== null
-    );
+    const warning = `The current value is valid JSON, but the new value is not: ${error.message}`;
+    return confirmRisk("Save invalid JSON?", warning, "Save anyway");
   }
 }
 
@@ -44,8 +59,10 @@ export class Editor {
     this.#area = h("textarea", {
       "aria-label": `Value of ${path}`,
       spellcheck: "false",
-      onkeydown: ({ key }) => {
-        if (key === "Escape") onEnd(false);
+      onkeydown: async (event) => {
+        if (event.key !== "Escape") return;
+        event.preventDefault(); // or it closes the dialog too
+        if (!this.isUnsaved || (await this.confirmLeaving())) onEnd(false);
       },
       oninput: () => this.#compare(),
     });
@@ -63,12 +80,10 @@ export class Editor {
       this.#area,
       this.#status,
       this.#sides,
-      h(
-        "p",
-        { class: "buttons" },
+      buttonRow(
         h("button", { type: "submit", class: "primary", title: "Ctrl-Enter" }, "Save"),
         h("button", { type: "button", onclick: () => onEnd(false) }, "Cancel"),
-        h("span", { class: "hint" }, "Saved only if no other client has changed the key."),
+        hint("Saved only if no other client has changed the key."),
       ),
     );
   }
@@ -82,6 +97,10 @@ export class Editor {
     return this.#text !== this.#base?.value;
   }
 
+  confirmLeaving() {
+    return confirmRisk(`Leave ${this.#path} without saving it?`, null, "Leave");
+  }
+
   focus() {
     this.#area.focus();
   }
@@ -89,6 +108,7 @@ export class Editor {
   /** The key was written, or deleted if `node` is null. */
   changed(node) {
     this.#current = node;
+    if (!this.#isConflict && isRefresh(this.#base, node)) this.#base = node;
     if (node?.modifiedIndex !== this.#base?.modifiedIndex) this.#showConflict();
   }
 
@@ -99,7 +119,7 @@ export class Editor {
   async #save() {
     if (!(await confirmValue(this.#base, this.#text))) return;
     try {
-      await withLogin(() => this.#space.replace(this.#path, this.#base, { value: this.#text }));
+      await withLogin(() => changeKey(this.#space, this.#path, this.#base, { value: this.#text }));
       this.onEnd(true);
     } catch (error) {
       if (!this.#isConflict) this.#status.replaceChildren(h("p", { class: "bad" }, error.message));
@@ -140,7 +160,7 @@ export class Editor {
       theirs && resolveButton("Take theirs", takeTheirs),
     ];
     this.#isConflict = true;
-    this.#status.replaceChildren(explanation, h("p", { class: "buttons" }, choices));
+    this.#status.replaceChildren(explanation, buttonRow(choices));
     this.#compare();
   }
 

@@ -62,7 +62,7 @@ function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex 
   };
 }
 
-/** `{key, nodes, isChanged}` of a file; an error names the line. */
+/** `{key, hidden, nodes, isChanged}` of a file; an error names the line. */
 export function decode(bytes) {
   const found = [...documentsOf(textOf(bytes))];
   const head = found.shift();
@@ -71,7 +71,7 @@ export function decode(bytes) {
   }
   const end = found.pop()?.document;
   if (!end?.end) throw new Error("The file is truncated. Export or copy it again.");
-  const { key, time } = head.document;
+  const { key, hidden, time } = head.document;
   if (key !== "/" && !isKey(key)) {
     throw new Error(`Line ${head.number} of the file names no key. Export it again.`);
   }
@@ -87,6 +87,7 @@ export function decode(bytes) {
   const asWritten = lines([head, ...found].map(({ document }) => document));
   return {
     key,
+    hidden: [hidden].flat().filter((root) => isKey(root) && isBelow(root, key)),
     nodes,
     isChanged: [asWritten, asRead].every((text) => end.sha256 !== sha256(text)),
   };

@@ -24,7 +24,7 @@ class Feed {
     follow(api, user, this, this.#ended.signal);
   }
 
-  // --- calls from tabs -------------------------------------------------------------------
+  // --- calls from tabs ---
 
   add(port) {
     this.#tabs.set(port, { next: this.#first, isConnected: null, isBusy: false });
@@ -43,7 +43,7 @@ class Feed {
     this.#notify(port);
   }
 
-  // --- calls from the stream -------------------------------------------------------------
+  // --- calls from the stream ---
 
   events(list) {
     this.#events = this.#events.concat(list); // one v3 deletion can have a million events
@@ -72,6 +72,7 @@ class Feed {
 
   #end() {
     this.#ended.abort();
+    this.attempt.abort();
     feeds.delete(this.#id);
   }
 
@@ -90,14 +91,12 @@ class Feed {
   }
 }
 
-/** Handle a tab's messages: subscribe as a user, acknowledge a batch, or unsubscribe. */
+/** Handle a tab's messages: subscribe as a user, acknowledge a batch, reopen, or unsubscribe. */
 export function serve(port) {
   let feed = null;
   port.onmessage = ({ data: { action, api, user } }) => {
-    if (action === "acknowledge") {
-      feed?.acknowledge(port);
-      return;
-    }
+    if (action === "acknowledge") return feed?.acknowledge(port);
+    if (action === "reopen") return feed?.attempt.abort();
     const id = JSON.stringify([api, user]);
     const next = action === "subscribe" ? (feeds.get(id) ?? new Feed(id, api, user)) : null;
     if (next === feed) return;

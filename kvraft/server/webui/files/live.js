@@ -17,7 +17,7 @@ export class Live {
   constructor(listener) {
     this.#listener = listener;
     try {
-      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-2" });
+      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-3" });
       worker.addEventListener("error", () => this.#useOwnStream(), { once: true });
       this.#listen(worker.port);
     } catch {
@@ -32,6 +32,11 @@ export class Live {
     if (api !== this.#api) this.#seen = 0;
     this.#api = api;
     this.#port.postMessage({ action: "subscribe", api, user: credentials[api] });
+  }
+
+  /** Replace the stream's connection, which a firewall may have dropped silently. */
+  reopen() {
+    this.#port.postMessage({ action: "reopen" });
   }
 
   #listen(port) {

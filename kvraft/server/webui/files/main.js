@@ -4,7 +4,7 @@
 // directory, and otherwise the path of a v2 key or directory.
 
 import { createKey, displayName } from "./actions.js";
-import { ConnectionError, credentials, sleep } from "./api.js";
+import { abortReads, ConnectionError, credentials, sleep } from "./api.js";
 import { Changes } from "./changes.js";
 import { pollCluster, uiUrl } from "./cluster.js";
 import { login, wasPrompted } from "./dialog.js";
@@ -34,7 +34,7 @@ document.body.dataset.begun = "yes"; // all files have loaded: see retry.js
 // The server recognizes the web UI's requests by this URL, even if it was opened at `/`.
 history.replaceState(null, "", `/ui/${location.hash}`);
 
-// --- notices -------------------------------------------------------------------------------
+// --- notices ---
 
 function notify(text, tone = "info", ...more) {
   byId("notice").replaceChildren(text, ...more);
@@ -43,7 +43,7 @@ function notify(text, tone = "info", ...more) {
 }
 
 async function fail(error) {
-  if (error.isOutdated) return; // after a login everything is read again
+  if (error.isOutdated) return; // everything is read again
   if (error instanceof ConnectionError) setConnected("member", false);
   else if (!error.needsLogin) notify(error.message, "bad");
   else if (!wasPrompted[error.api]) await login(error.api);
@@ -73,6 +73,10 @@ function linksToOtherMembers() {
 /** Mark the display as stale while the connection is lost. */
 function setConnected(connection, isConnected) {
   const wasLost = isLost();
+  if (connection === "member" && lost.member && isConnected) {
+    abortReads();
+    live.reopen();
+  }
   lost[connection] = !isConnected;
   document.body.classList.toggle("stale", isLost());
   if (isLost() && !wasLost) {
@@ -87,14 +91,20 @@ function setConnected(connection, isConnected) {
   }
 }
 
-// --- the parts -----------------------------------------------------------------------------
+// --- the parts ---
 
 const tree = new Tree(byId("tree"), { open, fail });
 const changes = new Changes(byId("changes"), open);
-const selection = new Selection({ open, fail, notify, history: (path) => changes.history(path) });
+const selection = new Selection({
+  open,
+  fail,
+  notify,
+  relist,
+  history: (path) => changes.history(path),
+});
 const views = new Views();
 const revealSelection = () => (selection.path === null ? tree.load() : tree.reveal(selection.path));
-const repeatSearch = setUpSearch(tree, {
+const search = setUpSearch(tree, {
   space: () => directories.space,
   onClear: revealSelection,
   fail,
@@ -102,7 +112,7 @@ const repeatSearch = setUpSearch(tree, {
 const drawKeysSoon = throttle(DRAW_MS, drawKeys);
 const live = new Live({
   events(list) {
-    for (const part of [changes, directories, selection]) part.apply(list);
+    for (const part of [changes, directories, selection, search]) part.apply(list);
     drawKeysSoon();
   },
   connected: (isConnected) => setConnected("changes", isConnected),
@@ -124,6 +134,12 @@ async function reload() {
   linkToLastDirectory();
 }
 
+/** Update what events do not cover: hidden keys and new search results. */
+function relist() {
+  if (directories.showHidden) reload();
+  search.repeat();
+}
+
 const directoryOf = (path) => (path === null || isDirectory(path) ? path : parentOf(path));
 
 /** The navigation leads back to the last directory that could be read. */
@@ -140,7 +156,7 @@ function useSpace(space) {
     changes.clear();
     tree.use(directories);
     live.subscribe(space.api);
-    repeatSearch();
+    search.repeat();
   }
   document.body.dataset.api = space.api;
   for (const link of byId("apis").children) {
@@ -161,7 +177,7 @@ function drawOverview() {
   );
 }
 
-// --- URLs ----------------------------------------------------------------------------------
+// --- URLs ---
 
 function parseHash(hash) {
   const text = decodePath(hash.slice(1));
@@ -204,7 +220,7 @@ async function route() {
   linkToLastDirectory();
 }
 
-// --- start ---------------------------------------------------------------------------------
+// --- start ---
 
 /** Offer v3 once it is enabled, and prefer it if only v3 has keys, or if v2 is disabled. */
 async function offerV3({ v2Index, v3Keys }) {

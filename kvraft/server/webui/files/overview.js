@@ -133,7 +133,7 @@ export function overview(status, action) {
   ];
 }
 
-// --- the diagram ---------------------------------------------------------------------------
+// --- the diagram ---
 
 /** A member or an observer, with those that follow it. */
 function node(replica, children, local) {
@@ -184,7 +184,7 @@ export function observerNodes(queue, level, draw) {
   return nodes;
 }
 
-// --- charts --------------------------------------------------------------------------------
+// --- charts ---
 
 /**
  * The latest value of a series, above its recent values. `format` returns a number and its unit.
@@ -239,7 +239,7 @@ function latencyAndUnit(ms) {
 const sizeAndUnit = (size) => byteSize(size).split(" ");
 const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
 
-// --- alarms and elections ------------------------------------------------------------------
+// --- alarms and elections ---
 
 const expiresSoon = ({ report }) => report?.certificate?.secondsLeft < EXPIRY_WARNING_S;
 

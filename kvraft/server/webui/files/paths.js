@@ -27,6 +27,10 @@ export function cleanKey(path) {
 export const pathOf = (key, dir) => (dir && key !== "/" ? `${key}/` : key);
 export const isBelow = (key, directory) => directory === "/" || key.startsWith(`${directory}/`);
 
+/** Whether an event deletes a path, or a directory above it. */
+export const deletes = (event, path) =>
+  event.isDeletion && (isDirectory(event.path) ? path.startsWith(event.path) : path === event.path);
+
 /** Percent-encode a path for a URL. */
 export const encodePath = (path) => path.split("/").map(encodeURIComponent).join("/");
 

@@ -1,21 +1,37 @@
 // The search field above the tree. The member searches, so it finds keys that are not loaded.
 
-import { byId } from "./dom.js";
+import { byId, throttle } from "./dom.js";
+import { deletes } from "./paths.js";
 
 const DEBOUNCE_MS = 250; // after the last keystroke
 const MAX_RESULTS = 200;
 
-/**
- * Returns a function that repeats the search. `space()` is the key space; `onClear` shows the tree
- * again.
- */
+/** `space()` is the key space; `onClear` shows the tree again. */
 export function setUpSearch(tree, { space, onClear, fail }) {
   const form = byId("search");
   const { text, values, hidden } = form.elements;
   let controller = new AbortController();
   let timer = 0;
+  let found = null;
+  const showSoon = throttle(0, () => show(true));
 
-  async function search() {
+  function show(keepsPlace) {
+    tree.showResults(found?.entries, keepsPlace);
+    const size = found?.entries.length;
+    byId("found").hidden = !found;
+    if (found)
+      byId("found").textContent = found.complete ? `${size} found` : `first ${size} matches`;
+  }
+
+  function apply(events) {
+    const later = found && events.filter(({ node }) => node.modifiedIndex > found.index);
+    if (!later?.some(({ isDeletion }) => isDeletion)) return;
+    const { top } = tree;
+    found.entries = found.entries.filter(({ name }) => !later.some((e) => deletes(e, top + name)));
+    showSoon();
+  }
+
+  async function search(keepsPlace) {
     clearTimeout(timer);
     controller.abort(); // a search through all values is work for the member
     controller = new AbortController();
@@ -27,15 +43,11 @@ export function setUpSearch(tree, { space, onClear, fail }) {
         hidden: hidden.checked,
         limit: MAX_RESULTS,
       };
-      const found = text.value ? await space().search(tree.top, query, signal) : null;
+      const latest = text.value ? await space().search(tree.top, query, signal) : null;
       if (signal.aborted) return;
-      tree.showResults(found?.entries);
-      byId("found").hidden = !found;
-      if (found) {
-        byId("found").textContent = found.complete
-          ? `${found.entries.length} found`
-          : `first ${found.entries.length} matches`;
-      } else await onClear();
+      found = latest;
+      show(keepsPlace);
+      if (!found) await onClear();
     } catch (error) {
       if (!signal.aborted) await fail(error);
     }
@@ -63,5 +75,5 @@ export function setUpSearch(tree, { space, onClear, fail }) {
     event.preventDefault();
     text.focus();
   });
-  return () => text.value && search();
+  return { apply, repeat: () => text.value && search(true) };
 }

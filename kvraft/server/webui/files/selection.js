@@ -2,14 +2,16 @@
 
 import { createKey, menuActions } from "./actions.js";
 import { isText, secondsLeft } from "./api.js";
-import { showDialog, withLogin } from "./dialog.js";
+import { confirmRisk, withLogin } from "./dialog.js";
 import {
   badge,
   button,
+  buttonRow,
   byId,
   byteSize,
   canEdit,
   card,
+  checkbox,
   count,
   emptyState,
   h,
@@ -21,8 +23,8 @@ import {
   render,
   throttle,
 } from "./dom.js";
-import { confirmValue, Editor } from "./editor.js";
-import { ancestorsOf, isDirectory, nameOf } from "./paths.js";
+import { changeKey, confirmValue, Editor, isRefresh } from "./editor.js";
+import { ancestorsOf, deletes, isDirectory, nameOf } from "./paths.js";
 import { DirectoryTable } from "./table.js";
 import {
   diff,
@@ -43,12 +45,8 @@ function describe({ entries, complete, isV3 }) {
   const start = complete ? "directory with" : "directory with more than";
   const directories = entries.filter(({ name }) => isDirectory(name));
   const keys = entries.length - directories.length;
-  if (isV3)
-    return `${start} ${count(
-      directories.reduce((sum, { size }) => sum + size, keys),
-      "key",
-    )}`;
-  if (!directories.length) return `${start} ${count(keys, "key")}`;
+  const total = directories.reduce((sum, { size }) => sum + size, keys);
+  if (isV3 || !directories.length) return `${start} ${count(total, "key")}`;
   const noun = directories.length === 1 ? "subdirectory" : "subdirectories";
   return `${start} ${keys ? `${count(keys, "key")} and ` : ""}${number(directories.length)} ${noun}`;
 }
@@ -59,6 +57,7 @@ export class Selection {
   #node; // of a key; undefined before it is read, null if there is none
   #error = null; // of the last read
   #revisions = { nodes: [] };
+  #replaced = []; // the nodes that were shown before this one
   #hasNamesake = false; // a missing v3 key is also the name of a directory
   #needsFocus = false; // the focused element has been removed
   #pendingReads = 0;
@@ -69,14 +68,9 @@ export class Selection {
   #reloadSoon = throttle(POLL_MS, () => this.reload());
   #drawSoon = throttle(0, () => this.draw());
 
-  constructor({ open, history, fail, notify }) {
-    Object.assign(this, {
-      open,
-      history,
-      fail,
-      notify,
-      table: new DirectoryTable(byId("children"), open),
-    });
+  constructor({ open, history, fail, notify, relist }) {
+    Object.assign(this, { open, history, fail, notify, relist });
+    this.table = new DirectoryTable(byId("children"), open);
     setInterval(() => this.path !== null && !document.hidden && this.#poll(), POLL_MS);
     addEventListener("beforeunload", (event) => this.isUnsaved && event.preventDefault());
   }
@@ -90,12 +84,8 @@ export class Selection {
   }
 
   /** Whether the user agrees to discard an unsaved edit. */
-  async confirmLeaving() {
-    return (
-      (await showDialog(`Leave ${this.path} without saving it?`, null, "Leave", {
-        danger: true,
-      })) !== null
-    );
+  confirmLeaving() {
+    return this.#editor.confirmLeaving();
   }
 
   async show(directories, path) {
@@ -104,6 +94,7 @@ export class Selection {
     this.#node = undefined;
     this.#editor = this.#error = null;
     this.#revisions = { nodes: [] };
+    this.#replaced = [];
     this.#hasNamesake = false;
     this.#options = {};
     this.#redraw();
@@ -148,9 +139,7 @@ export class Selection {
 
   apply(events) {
     if (this.path === null || isDirectory(this.path)) return;
-    const deletesAncestor = ({ path, isDeletion }) =>
-      isDeletion && isDirectory(path) && this.path.startsWith(path);
-    const last = events.findLast((event) => event.path === this.path || deletesAncestor(event));
+    const last = events.findLast((event) => event.path === this.path || deletes(event, this.path));
     if (!last) return;
     if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) {
       this.#drawSoon(); // after a link, history arrives late
@@ -160,6 +149,11 @@ export class Selection {
   }
 
   #setNode(node) {
+    const old = this.#node;
+    if (old?.modifiedIndex && old.modifiedIndex !== node?.modifiedIndex && !isRefresh(old, node)) {
+      this.#replaced = [old, ...this.#replaced].slice(0, MAX_VERSIONS);
+      if (!node && this.path.includes("/_")) this.relist();
+    }
     this.#node = node;
     this.#error = null;
     this.#editor?.changed(node);
@@ -204,7 +198,7 @@ export class Selection {
     if (entries.some(({ lease }) => lease)) this.table.setLeases(leases);
   }
 
-  // --- rendering -------------------------------------------------------------------------
+  // --- rendering ---
 
   #redraw() {
     this.#needsFocus = byId("chosen").contains(document.activeElement);
@@ -338,17 +332,13 @@ export class Selection {
       if (!isRaw) content = highlight(json);
     }
     const onchange = ({ target }) => this.#choose({ isRaw: target.checked });
-    const rawSwitch = h("label", null, h("input", { type: "checkbox", onchange }), "Raw");
+    const rawSwitch = checkbox("Raw", { onchange });
     return card(
       "Value",
       [format, isHex || json ? rawSwitch : null],
       h("pre", { id: "value", class: isHex && !isRaw && "hex", tabindex: 0 }, content),
       shown.length < stored.length &&
-        h(
-          "p",
-          { class: "buttons" },
-          button("Show the rest", () => this.#choose({ isWhole: true })),
-        ),
+        buttonRow(button("Show the rest", () => this.#choose({ isWhole: true }))),
     );
   }
 
@@ -359,7 +349,12 @@ export class Selection {
 
   /** Earlier values, newest first, each with its difference from the current one on request. */
   #versions() {
-    const known = [...this.history(this.path), ...this.#revisions.nodes.map((node) => ({ node }))];
+    const history = this.history(this.path);
+    // For each index, the last source wins: only events are truncated.
+    const known = [
+      ...history.flatMap((event) => (event.prevNode ? [{ node: event.prevNode }, event] : event)),
+      ...[...this.#replaced, ...this.#revisions.nodes].map((node) => ({ node })),
+    ];
     // In v2, every set creates the key anew.
     const first = this.#node?.version ? this.#node.createdIndex : 0;
     const byIndex = new Map(
@@ -370,9 +365,10 @@ export class Selection {
     byIndex.delete(this.#node?.modifiedIndex);
     const events = [...byIndex.values()]
       .sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1))
+      .filter(({ action, node }, at, all) => action || !isRefresh(all[at + 1]?.node, node))
       .slice(0, MAX_VERSIONS);
-    const row = ({ node, isDeletion, isTruncated }) => {
-      const isComplete = !isDeletion && !isTruncated;
+    const row = ({ node, isDeletion }) => {
+      const isComplete = !isDeletion && !node.isTruncated;
       const isOpen = isComplete && this.#node && this.#options.diffIndex === node.modifiedIndex;
       const toggleDiff = () => this.#choose({ diffIndex: isOpen ? null : node.modifiedIndex });
       return h(
@@ -392,16 +388,13 @@ export class Selection {
     };
     const summary = h("summary", null, `Earlier values (${events.length})`);
     const isCompacted = this.#revisions.isCompacted && this.#node?.version > events.length + 1;
-    const rows = [
-      ...events.map(row),
-      ...(isCompacted
-        ? [h("li", { class: "hint" }, "A compaction has discarded older values.")]
-        : []),
-    ];
+    const rows = events.map(row);
+    if (isCompacted)
+      rows.push(h("li", { class: "hint" }, "A compaction has discarded older values."));
     return rows.length ? h("details", { class: "card" }, summary, h("ol", null, rows)) : null;
   }
 
-  // --- changes ---------------------------------------------------------------------------
+  // --- changes ---
 
   /** Run one of actions.js, go where it leads, and show its result or error. */
   async run(action) {
@@ -409,17 +402,25 @@ export class Selection {
       const result = await withLogin(action);
       if (result?.path) await this.open(result.path);
       else if (result) await this.reload();
+      if (result) this.relist();
       if (result?.text) this.notify(result.text);
     } catch (error) {
       this.fail(error);
     }
   }
 
-  async #restore({ value, bytes }) {
+  async #restore({ value, bytes, expiration, lease }) {
     const [space, path, base] = [this.#space, this.path, this.#node];
-    if (await confirmValue(base, value)) {
-      await space.replace(path, base, bytes ? { bytes } : { value });
-    }
+    const warning = "The key is created again without a TTL or lease, so it never expires.";
+    const confirmed =
+      !base && (expiration || lease)
+        ? confirmRisk(`Restore ${path} permanently?`, warning, "Restore")
+        : confirmValue(base, value);
+    if (!(await confirmed)) return;
+    // The rows will shift, so a second Enter would restore another value.
+    byId("chosen").focus({ preventScroll: true });
+    await changeKey(space, path, base, bytes ? { bytes } : { value });
+    return {};
   }
 
   #edit() {
@@ -431,12 +432,8 @@ export class Selection {
     });
     if (!editor.isEditable) {
       const program = this.#space.api === "v3" ? "etcdctl" : "kvraftctl";
-      this.fail(
-        new Error(
-          `This value contains characters that a browser would change. Edit it with ${program}.`,
-        ),
-      );
-      return;
+      const cause = "This value contains characters that a browser would change.";
+      return this.fail(new Error(`${cause} Edit it with ${program}.`));
     }
     this.#editor = editor;
     this.#box.replaceChildren(

@@ -19,7 +19,8 @@ const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
 /**
  * Calls `events(list)` with the events in order, starting with recent ones; `connected(yes)` with
  * the state of the stream; and `missed()` when events were lost, so that everything must be read
- * again. Ends with `denied()` if the user may not watch.
+ * again. Ends with `denied()` if the user may not watch. Aborting `attempt` reopens the
+ * stream, unless `signal` is aborted too.
  */
 export async function follow(api, user, listener, signal) {
   const cursor = { next: null, firstIndex: null }; // the next event; the store when it began
@@ -27,14 +28,16 @@ export async function follow(api, user, listener, signal) {
   while (!signal.aborted) {
     const openedAt = Date.now();
     let waitMs = PAUSE_MS;
+    listener.attempt = new AbortController();
+    const options = { user, signal: listener.attempt.signal };
     try {
-      if (await (api === "v3" ? watchV3 : watchV2)(cursor, listener, { user, signal })) {
+      if (await (api === "v3" ? watchV3 : watchV2)(cursor, listener, options)) {
         listener.missed();
         waitMs = backoffMs;
         backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS);
       }
     } catch (error) {
-      if (signal.aborted) return;
+      if (options.signal.aborted) continue;
       if (error.needsLogin) {
         listener.denied();
         return;
@@ -153,4 +156,6 @@ function makeEvent(action, path, node, prevNode, { firstIndex }) {
 
 const isLong = (node) => (node?.bytes ?? node?.value)?.length > MAX_CHARACTERS;
 const truncate = (node) =>
-  isLong(node) ? { ...node, value: node.value.slice(0, MAX_CHARACTERS), bytes: undefined } : node;
+  isLong(node)
+    ? { ...node, value: node.value.slice(0, MAX_CHARACTERS), bytes: undefined, isTruncated: true }
+    : node;

@@ -3,10 +3,10 @@
 
 import { isText, request, secondsLeft } from "./api.js";
 import { showDialog } from "./dialog.js";
-import { count, h, saveAs } from "./dom.js";
+import { checkbox, count, field, h, saveAs } from "./dom.js";
 import { decode, encode } from "./exported.js";
 import { cleanKey, isBelow, nameOf, pathOf } from "./paths.js";
-import { flatten, keyUrl, remove, replace, unlessMissing } from "./v2.js";
+import { flatten, keyUrl, read, remove, replace, unlessMissing } from "./v2.js";
 import { preview } from "./values.js";
 
 const MAX_BYTES = 32 << 20; // of a tree or a file: as objects it takes ten times as much
@@ -14,7 +14,8 @@ const WRITERS = 4; // of the six connections that a browser opens to a server
 const SHOWN_CHANGES = 200;
 const PROGRESS_KEYS = 100; // between progress messages
 const TOO_LARGE = "Too much data for a browser. Use `kvraftctl export` and `import-json`.";
-const CONFLICTS = new Set([100, 101, 105, 108]); // not found, compare failed, exists, not empty
+
+const isBinary = ({ dir, value }) => !dir && !isText(value);
 
 /** A key and its descendants, except hidden ones; each directory before its contents. */
 async function readAll(key) {
@@ -38,85 +39,94 @@ async function readAll(key) {
 
 /** Save a key and all below it as a file that `kvraftctl import-json` reads. */
 export async function exportKey(key) {
-  saveAs(`${nameOf(key) || "keys"}.json`, encode(key, await readAll(key)));
+  const all = await readAll(key);
+  saveAs(`${nameOf(key) || "keys"}.json`, encode(key, all));
+  const binary = all.nodes.find(isBinary);
+  const note = binary ? ` Bytes that are not UTF-8 were replaced, first in ${binary.key}.` : "";
+  return {
+    text: `${count(all.nodes.length, "key")} exported, without any hidden keys below ${key}.${note}`,
+  };
 }
 
 /** Write the keys of a file. Resolves with `{path, text}`: the destination and a message. */
 export async function importFile(file) {
   if (file.size > MAX_BYTES) throw new Error(TOO_LARGE);
-  const { key, nodes, isChanged } = decode(new Uint8Array(await file.arrayBuffer()));
-  const hint = isChanged
-    ? h("p", { class: "hint" }, "This file was modified after the export.")
-    : null;
+  const { key, hidden, nodes: all, isChanged } = decode(new Uint8Array(await file.arrayBuffer()));
+  // Hidden keys that the header does not name are another cluster's state, such as fleet's units.
+  const roots = [key, ...hidden].map((root) => pathOf(root, true));
+  const nodes = all.filter((node) =>
+    roots.some(
+      (root) => `${node.key}/`.startsWith(root) && !node.key.includes("/_", root.length - 1),
+    ),
+  );
+  const skipped = all.length - nodes.length;
+  const hints = [
+    isChanged && "This file was modified after the export.",
+    skipped > 0 && `${count(skipped, "hidden key")} will be skipped; use kvraftctl import-json.`,
+  ].map((text) => text && h("p", { class: "hint" }, text));
   const title = `Import ${count(nodes.length, "key")} from ${file.name}`;
-  return askDestination(title, key, hint, ({ to }, report) => transfer(nodes, key, to, report));
+  return askDestination(title, key, hints, (job) => transfer(nodes, key, { ...job, hidden }));
 }
 
 /** Rename or copy a key and its descendants. Resolves like `importFile`. */
 export async function renameKey(key) {
-  const copy = h(
-    "label",
-    null,
-    h("input", { type: "checkbox", name: "isCopy" }),
-    " Keep the original",
-  );
-  return askDestination(`Rename ${key}`, key, copy, async ({ to, isCopy }, report) => {
+  const copy = checkbox("Keep the original", { name: "isCopy" });
+  return askDestination(`Rename ${key}`, key, copy, async (job) => {
+    const { to, isCopy } = job;
     if (to === key) throw new Error("The new path is the same as the old one.");
     if (isBelow(to, key)) throw new Error(`Cannot move or copy ${key} into itself.`);
     const { nodes } = await readAll(key);
-    const binary = nodes.find(({ dir, value }) => !dir && !isText(value));
+    const binary = nodes.find(isBinary);
     if (binary) {
       throw new Error(`Cannot copy ${binary.key} in a browser: its value is not UTF-8 text.`);
     }
-    const result = await transfer(nodes, key, to, report);
-    if (result === null || isCopy) return result;
-    const left = await removeAll(nodes.filter((node) => result.copied.has(node)));
-    const remaining = nodes.length - result.copied.size + left;
-    if (!remaining) return result;
-    const causes = "hidden, changed concurrently, or not replaced";
-    return { ...result, text: `${result.text} ${count(remaining, "key")} not moved: ${causes}.` };
+    return transfer(nodes, key, { ...job, isMove: !isCopy });
   });
 }
 
 function askDestination(title, key, more, act) {
-  const field = h("input", {
-    name: "to",
-    required: true,
-    pattern: "/.*",
-    value: key,
-    autocomplete: "off",
-  });
-  const content = [h("label", null, "New path", field), more];
+  const content = [field("New path", "to", { required: true, pattern: "/.*", value: key }), more];
   return showDialog(title, content, "Preview", {
-    act: (fields, report) => act({ ...fields, to: cleanKey(fields.to) }, report),
+    act: (fields, report, signal) => act({ ...fields, to: cleanKey(fields.to), report, signal }),
   });
 }
 
-// --- changes -------------------------------------------------------------------------------
+// --- changes ---
 
 /** Preview the writes, then perform them. Null if the user cancels. */
-async function transfer(nodes, from, to, report) {
-  const start = to === "/" ? "" : to;
-  const place = ({ key }) => start + (from === "/" ? key : key.slice(from.length));
+async function transfer(nodes, from, { to, hidden = [], isMove, report, signal }) {
+  const place = (key) => cleanKey(`${to}/${key.slice(from.length)}`);
+  const copies = unexpired(nodes).map((node) => ({ node, key: place(node.key) }));
   const changes = await compare(
-    unexpired(nodes)
-      .map((node) => ({ node, key: place(node) }))
-      .filter(({ key }) => key),
-    to,
+    copies.filter(({ key }) => key !== "/"),
+    [to, ...hidden.map(place)],
   );
-  const unchanged = changes.filter(({ isSame }) => isSame);
-  const different = changes.filter(({ existing, isSame }) => existing && !isSame);
-  const missing = changes.filter(({ existing }) => !existing);
-  const fields = await confirmPlan(to, unchanged, different, missing);
-  if (fields === null) return null;
-  const wanted = fields.replace ? [...missing, ...different] : missing;
-  const written = await writeAll(wanted, report);
-  const skipped = wanted.length - written.length;
-  const text = `${count(written.length, "key")} written.`;
+  const wanted = !signal.aborted && (await confirmPlan(to, changes, isMove));
+  if (!wanted) return null;
+  const moves = isMove ? copies : [];
+  const job = { report, signal, written: 0, deleted: 0, left: 0 };
+  try {
+    await writeAll(wanted, moves, job);
+    await removeAll(moves, job);
+  } catch (error) {
+    const deleted = isMove ? `, ${count(job.deleted, "original")} deleted` : "";
+    const done = `Stopped: ${job.written} of ${count(wanted.length, "key")} written${deleted}.`;
+    const text = error === signal.reason ? done : `${done} ${error.message}`;
+    if (signal.aborted) return { text };
+    report(text, "bad"); // a login may follow
+    throw Object.assign(error, { message: text });
+  }
+  const skipped = wanted.length - job.written;
+  const notes = [
+    signal.aborted && "It was too late to cancel.",
+    `${count(job.written, "key")} written.`,
+    skipped && `${count(skipped, "key")} skipped: changed by another client.`,
+    job.left &&
+      `${count(job.left, "key")} not moved: hidden, changed concurrently, or not replaced.`,
+  ];
   return {
     path: pathOf(to, nodes[0]?.key !== from || nodes[0].dir),
-    text: skipped ? `${text} ${count(skipped, "key")} skipped: changed by another client.` : text,
-    copied: new Set([...unchanged, ...written].map(({ node }) => node)),
+    text: notes.filter(Boolean).join(" "),
   };
 }
 
@@ -133,21 +143,29 @@ function unexpired(nodes) {
 }
 
 /** Compare the keys with those at the destination. */
-async function compare(changes, to) {
-  const present = await unlessMissing(readAll(to));
-  const byKey = new Map(present?.nodes.map((node) => [node.key, node]));
+async function compare(changes, roots) {
+  const byKey = new Map();
+  for (const root of roots) {
+    for (const node of (await unlessMissing(readAll(root)))?.nodes ?? []) byKey.set(node.key, node);
+  }
   return changes.map(({ node, key }) => {
     const existing = byKey.get(key);
     if (existing && existing.dir !== node.dir) {
       const kind = existing.dir ? "a directory" : "not a directory";
       throw new Error(`${key} already exists and is ${kind}. Nothing was written.`);
     }
-    return { node, key, existing, isSame: existing !== undefined && existing.value === node.value };
+    return { node, key, existing };
   });
 }
 
-function confirmPlan(to, unchanged, different, missing) {
-  const shown = [...different, ...missing].slice(0, SHOWN_CHANGES);
+/** The changes that the user confirms, or null. */
+async function confirmPlan(to, changes, isMove) {
+  const different = changes.filter(
+    ({ existing, node }) => existing && existing.value !== node.value,
+  );
+  const missing = changes.filter(({ existing }) => !existing);
+  const all = [...different, ...missing];
+  const shown = all.slice(0, SHOWN_CHANGES);
   const rows = shown.map(({ node, key, existing }) =>
     h(
       "li",
@@ -157,60 +175,70 @@ function confirmPlan(to, unchanged, different, missing) {
       preview(node.dir ? "" : node.value),
     ),
   );
-  const rest = different.length + missing.length - shown.length;
+  const rest = all.length - shown.length;
   const summary =
     `${count(missing.length, "new key")}, ${different.length} with a different value, ` +
-    `${unchanged.length} unchanged.`;
-  const replace = h(
-    "label",
-    null,
-    h("input", { type: "checkbox", name: "replace" }),
-    ` Replace ${count(different.length, "value")}`,
-  );
-  return showDialog(
+    `${changes.length - all.length} unchanged.`;
+  const replace = checkbox(`Replace ${count(different.length, "value")}`, { name: "replace" });
+  const fields = await showDialog(
     `Write to ${to}?`,
     [
       h("p", null, summary),
+      isMove && h("p", null, "The originals are deleted once they are copied."),
       h("ol", { class: "plan" }, rows),
       rest ? h("p", null, `and ${rest} more`) : null,
       different.length ? replace : null,
     ],
     "Write",
   );
+  return fields && (fields.replace ? all : missing);
 }
 
-/** Returns the changes that were written. The rest conflicted with another client. */
-async function writeAll(changes, report) {
-  const written = [];
+async function hasCopy({ node, key }) {
+  const copy = await read(key, true);
+  return copy !== null && copy.value === node.value;
+}
+
+async function writeAll(changes, moves, job) {
+  const originals = new Map(moves.map((move) => [move.node.key, move]));
   const put = async (change) => {
     const { node, key, existing } = change;
+    // A move to an ancestor can replace an original, which must have been copied by then.
+    if (originals.has(key) && !(await hasCopy(originals.get(key)))) return;
+    job.signal.throwIfAborted();
     const content = node.dir ? { dir: true } : { value: node.value };
-    if (!(await unlessConflict(replace(key, existing, content, node)))) return;
-    written.push(change);
-    if (written.length % PROGRESS_KEYS === 0) {
-      report(`${written.length} of ${count(changes.length, "key")} written …`);
+    // A browser may repeat a write whose response was lost.
+    if (!(await unlessConflict(replace(key, existing, content, node))) && !(await hasCopy(change)))
+      return;
+    if (++job.written % PROGRESS_KEYS === 0) {
+      job.report(`${job.written} of ${count(changes.length, "key")} written …`);
     }
   };
-  for (const change of changes.filter(({ node }) => node.dir)) await put(change);
-  await each(
-    changes.filter(({ node }) => !node.dir),
-    put,
+  const keys = changes.filter(({ node }) => !node.dir);
+  const [last, first] = [true, false].map((is) =>
+    keys.filter(({ key }) => originals.has(key) === is),
   );
-  return written;
+  for (const change of changes.filter(({ node }) => node.dir)) await put(change);
+  await each(first, put);
+  for (const change of last.sort((a, b) => a.key.length - b.key.length)) await put(change);
 }
 
-/** Returns the number of keys left because they changed or are not empty. */
-async function removeAll(nodes) {
-  let left = 0;
-  const drop = async (node) => {
-    if (!(await unlessConflict(remove(pathOf(node.key, node.dir), node, false)))) left++;
+/** Delete the unchanged originals that have a copy. Once begun, this ignores Cancel. */
+async function removeAll(moves, job) {
+  const destinations = new Set(moves.map(({ key }) => key));
+  let hasBegun = false;
+  const drop = async ({ node, key }) => {
+    if (destinations.has(node.key)) return;
+    const isCopied = await hasCopy({ node, key });
+    if (!hasBegun) job.signal.throwIfAborted();
+    hasBegun ||= isCopied;
+    const path = pathOf(node.key, node.dir);
+    if (isCopied && (await unlessConflict(unlessMissing(remove(path, node, false))))) job.deleted++;
+    else job.left++;
   };
-  await each(
-    nodes.filter(({ dir }) => !dir),
-    drop,
-  );
-  for (const node of nodes.filter(({ dir }) => dir).reverse()) await drop(node);
-  return left;
+  const keys = moves.filter(({ node }) => !node.dir);
+  await each(keys, drop);
+  for (const move of moves.filter(({ node }) => node.dir).reverse()) await drop(move);
 }
 
 /** Returns false if the change conflicted with another client's. */
@@ -219,12 +247,12 @@ async function unlessConflict(change) {
     await change;
     return true;
   } catch (error) {
-    if (CONFLICTS.has(error.code)) return false;
+    if (error.isConflict) return false;
     throw error;
   }
 }
 
-/** Run `act` on several items at a time. After an error, start no more. */
+/** Run `act` on several items at a time. After an error, finish only those in progress. */
 async function each(list, act) {
   const waiting = list.toReversed();
   const work = async () => {
@@ -234,5 +262,7 @@ async function each(list, act) {
       waiting.length = 0;
     }
   };
-  await Promise.all(Array.from({ length: WRITERS }, work));
+  const workers = Array.from({ length: WRITERS }, work);
+  await Promise.allSettled(workers);
+  await Promise.all(workers);
 }

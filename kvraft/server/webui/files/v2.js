@@ -37,8 +37,9 @@ export async function readValues(path) {
 }
 
 /** The node of a key, without its children; null if there is none. */
-export async function read(path) {
-  const found = await unlessMissing(getJson(keyUrl(path)), [KEY_NOT_FOUND, NOT_A_DIRECTORY]);
+export async function read(path, quorum) {
+  const url = keyUrl(path) + (quorum ? "?quorum=true" : "");
+  const found = await unlessMissing(getJson(url), [KEY_NOT_FOUND, NOT_A_DIRECTORY]);
   return found && { ...found.node, nodes: undefined, readAt: Date.now() };
 }
 

@@ -18,7 +18,7 @@ export const root = "";
 export const indexName = "revision";
 export const link = (path) => `#!v3:${encodePath(path)}`;
 
-// --- bytes ---------------------------------------------------------------------------------
+// --- bytes ---
 
 export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
 
@@ -70,7 +70,7 @@ export function nodeOf({ value = "", mod_revision, create_revision = 0, version 
   };
 }
 
-// --- requests ------------------------------------------------------------------------------
+// --- requests ---
 
 /**
  * Send a call with the user's token, and log in again if that has expired. Reads go to the
@@ -91,6 +91,7 @@ export async function send(
       token: tokens.get(user),
       body,
       signal,
+      isWrite,
     });
   if (user && !tokens.has(user)) await authenticate(user);
   try {
@@ -115,6 +116,7 @@ async function authenticate(user) {
       api,
       user,
       body: JSON.stringify(user),
+      isWrite: false,
     });
     tokens.set(user, (await receive(response.json())).token);
   } catch (error) {
@@ -130,7 +132,7 @@ export function checkLogin(user) {
   );
 }
 
-// --- reads ---------------------------------------------------------------------------------
+// --- reads ---
 
 /**
  * The leases with these IDs, as `{id, ttl, grantedTtl, readAt}`. Without IDs, all leases, each also
@@ -158,13 +160,13 @@ export async function leasesOf(nodes) {
   return new Map(leases.map((lease) => [lease.id, lease]));
 }
 
-async function readAt(path, revision) {
-  const { kvs } = await call("kv/range", { ...rangeOf(path), revision, serializable: true });
+async function readAt(path, revision, quorum) {
+  const { kvs } = await call("kv/range", { ...rangeOf(path), revision, serializable: !quorum });
   return kvs ? nodeOf(kvs[0]) : null;
 }
 
-export async function read(path) {
-  const node = await readAt(path, 0);
+export async function read(path, quorum) {
+  const node = await readAt(path, 0, quorum);
   return node && { ...node, ...(await leasesOf([node])).get(node.lease) };
 }
 
@@ -229,7 +231,7 @@ export async function summarize(path) {
   return { count: Number(count), modifiedIndex: BigInt(header.revision) };
 }
 
-// --- writes --------------------------------------------------------------------------------
+// --- writes ---
 
 /**
  * Apply an operation if no key at the path is newer than `base`. A single key must be at that
