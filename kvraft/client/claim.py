@@ -31,7 +31,7 @@ from kvraft.client.held_lock import MutexBase
 from kvraft.client.lease import Lease
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time
+from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time, clock_for
 from kvraft.client.requests import stored_key
 from kvraft.client.watcher import resync_on_reconnect
 
@@ -98,7 +98,7 @@ class _ClaimedKey:
         self._operations = operations
         self._value = value
         self._outranks = outranks
-        self._clock = clock
+        self._clock = clock_for(operations, clock)
         self._resume = resume
         # The created index of the key that was last acquired. With `resume=False`, clients may
         # share a value, so `_is_ours` also compares this index.

@@ -39,6 +39,7 @@ from kvraft.client.refresher import (
     KeyOwners,
     boot_time,
     check_ttl,
+    clock_for,
     finish,
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
@@ -99,7 +100,7 @@ class Lease:
         self.on_lost: Callable[[], None] | None = None
         self._lost_values: dict[str, str] = {}
         self._operations = operations
-        self._clock = clock
+        self._clock = clock_for(operations, clock)
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._keys: dict[str, _LeasedKey] = {}
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)

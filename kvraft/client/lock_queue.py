@@ -39,7 +39,14 @@ from kvraft.client.errors import (
 )
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, Refresher, check_ttl
+from kvraft.client.refresher import (
+    RELEASE_TIMEOUT_S,
+    RETRY_PAUSE_S,
+    Clock,
+    Refresher,
+    check_ttl,
+    clock_for,
+)
 from kvraft.client.requests import stored_key
 from kvraft.client.tree import parent_of
 from kvraft.client.watcher import resync_on_reconnect
@@ -180,7 +187,7 @@ class QueueEntry:
         self._new_mark = new_mark
         self._mark = ""
         self._ttl = check_ttl(ttl)
-        self._clock = clock
+        self._clock = clock_for(operations, clock)
         self._create_task: asyncio.Task[Result] | None = None
         # when the first create with an unknown outcome was sent, until that is resolved
         self._unresolved_create_s: float | None = None

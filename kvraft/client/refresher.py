@@ -12,6 +12,7 @@ forward. kvraft uses the leader's time, which is monotonic; with etcd, members' 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
@@ -35,6 +36,21 @@ RETRY_PAUSE_S: Final = 0.2
 RELEASE_TIMEOUT_S: Final = 3.0
 
 Clock = Callable[[], float]
+
+
+class ClockOwner(ABC):
+    """A store whose TTLs do not follow this machine's clock, such as a fake in virtual time."""
+
+    @abstractmethod
+    def _ttl_clock(self) -> float:
+        """Return the store's time in seconds."""
+
+
+def clock_for(operations: KeyOperations, clock: Clock) -> Clock:
+    """Return the clock for a recipe. A store's own clock replaces the default one."""
+    if clock is boot_time and isinstance(operations, ClockOwner):
+        return operations._ttl_clock
+    return clock
 
 
 def check_ttl(ttl: int) -> int:
@@ -185,6 +201,10 @@ class KeyOwners:
 
     def discard(self, owner: KeyOwner) -> None:
         self._active.discard(owner)
+
+    @property
+    def any_active(self) -> bool:
+        return bool(self._active)
 
     def abandon(self) -> None:
         """Make `close` leave held keys to expire: a job may claim a key for an hour and exit."""

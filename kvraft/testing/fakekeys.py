@@ -20,6 +20,7 @@ import enum
 import math
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
 from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple, Self
@@ -30,14 +31,18 @@ from kvraft.client.errors import (
     CompareFailed,
     DidNotHappen,
     DirectoryNotEmpty,
+    EtcdError,
     KeyExists,
     KeyNotFound,
     OutcomeUnknown,
     ReadFailed,
+    ValueRequired,
 )
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
-from kvraft.client.requests import Request, Value
+from kvraft.client.refresher import ClockOwner
+from kvraft.client.requests import Request, Value, stored_key
+from kvraft.client.tree import is_within
 from kvraft.testing.virtual import now
 
 LATENCY_S = 0.01
@@ -70,11 +75,12 @@ class _Node(NamedTuple):
     expires_s: float | None
 
 
-class FakeKeys(KeyMethods):
+class FakeKeys(KeyMethods, ClockOwner):
     """A fake store of files. Directories are implicit: one exists while it contains a file, and
     cannot be created or changed on its own.
 
     `faults` maps the number of an operation to its fault; while `down` is set, all operations fail.
+    Locks, claims, elections and leases on this store default to the event loop's clock.
     """
 
     def __init__(self, faults: dict[int, Fault] | None = None) -> None:
@@ -87,6 +93,14 @@ class FakeKeys(KeyMethods):
         self._next_expiry_s = math.inf  # no key expires before this time
         self._changed = asyncio.Event()
         self._late_tasks: set[asyncio.Task[None]] = set()
+        self._deleted_files: dict[int, list[str]] = {}  # by the index of a directory's deletion
+        self._clock_loop: asyncio.AbstractEventLoop | None = None
+
+    def _ttl_clock(self) -> float:
+        # A test may inspect a lock outside the loop, for example after `run` has returned.
+        with suppress(RuntimeError):
+            self._clock_loop = asyncio.get_running_loop()
+        return 0.0 if self._clock_loop is None else self._clock_loop.time()
 
     # --- faults ---------------------------------------------------------------------------------
 
@@ -121,10 +135,8 @@ class FakeKeys(KeyMethods):
         async def apply_late() -> None:
             await asyncio.sleep(LATE_S)
             self.expire()
-            try:
+            with suppress(EtcdError):
                 action()
-            except (KeyNotFound, KeyExists, CompareFailed):
-                pass
 
         task = asyncio.create_task(apply_late())
         self._late_tasks.add(task)
@@ -160,17 +172,19 @@ class FakeKeys(KeyMethods):
     def keys(self, directory: str = "/") -> list[str]:
         """Return the sorted keys of all files below a directory."""
         self.expire()
-        return sorted(key for key in self.nodes if key.startswith(directory.rstrip("/") + "/"))
+        prefix = stored_key(directory).rstrip("/") + "/"
+        return sorted(key for key in self.nodes if key.startswith(prefix))
 
     def put(self, action: str, key: str, value: Value, ttl: int | None, created: int = 0) -> Result:
         """Write a file at once, bypassing faults and latency, and record the event."""
+        key = stored_key(key)
         text = value if isinstance(value, str) else value.decode()
         previous = self._find(key)
         self.index += 1
         self.nodes[key] = _Node(text, created or self.index, self.index, self._schedule_expiry(ttl))
         self.events.append(WatchEvent(action, self._get_node(key), previous, self.index))
         self._wake()
-        return Result(action, self._get_node(key), previous, self.index)
+        return Result(action, self._get_node(key), previous, self.index, created=previous is None)
 
     def _remove(self, action: str, key: str) -> Result:
         previous = self._get_node(key)
@@ -187,6 +201,7 @@ class FakeKeys(KeyMethods):
         for child in names:
             del self.nodes[child.key]
         self.index += 1
+        self._deleted_files[self.index] = [child.key for child in names]
         previous = KeyNode(key, None, True, names[0].created_index, names[0].created_index)
         node = KeyNode(key, None, True, previous.created_index, self.index)
         self.events.append(WatchEvent("delete", node, previous, self.index))
@@ -204,13 +219,17 @@ class FakeKeys(KeyMethods):
         if key not in self.nodes:
             raise KeyNotFound(100, "Key not found", key, self.index)
         node = self.nodes[key]
-        ttl = None if node.expires_s is None else max(1, round(node.expires_s - now()))
+        ttl = None
+        if node.expires_s is not None:
+            # A server rounds up, but a floating-point error must not add a second.
+            ttl = max(0, math.ceil(round(node.expires_s - now(), 6))) or None
         return KeyNode(key, node.value, False, node.created, node.modified, ttl)
 
     # --- operations -----------------------------------------------------------------------------
 
     def tree(self, key: str) -> KeyNode:
         """Return a file, or a directory with all files below it as its children. Takes no time."""
+        key = stored_key(key)
         if key in self.nodes:
             return self._get_node(key)
         below = tuple(self._get_node(name) for name in self.keys(key))
@@ -220,9 +239,10 @@ class FakeKeys(KeyMethods):
 
     async def _perform(self, request: Request) -> Result:
         path, _, query = request.target.partition("?")
-        key = unquote(path.removeprefix(KEYS))
+        path = unquote(path.removeprefix(KEYS))
+        key = stored_key(path)
         if request.method == "GET":
-            return await self._run_with_fault(f"get {key}", lambda: self._read(key), changes=False)
+            return await self._run_with_fault(f"get {path}", lambda: self._read(key), changes=False)
         form = (request.body or b"").decode("ascii")
         params = dict(parse_qsl(f"{query}&{form}", keep_blank_values=True))
         if request.method == "DELETE" and params.keys() == {"dir"} and key not in self.nodes:
@@ -232,7 +252,7 @@ class FakeKeys(KeyMethods):
         if "dir" in params:
             raise DidNotHappen("FakeKeys does not support directory operations")
         if request.method == "DELETE":
-            return await self._run_with_fault(f"delete {key}", lambda: self._delete(key, params))
+            return await self._run_with_fault(f"delete {path}", lambda: self._delete(key, params))
         if request.method == "POST":
             name = "queue"
         elif "refresh" in params:
@@ -241,7 +261,7 @@ class FakeKeys(KeyMethods):
             name = "swap"
         else:
             name = {"": "set", "false": "create", "true": "update"}[params.get("prevExist", "")]
-        return await self._run_with_fault(f"{name} {key}", lambda: self._write(name, key, params))
+        return await self._run_with_fault(f"{name} {path}", lambda: self._write(name, key, params))
 
     def _read(self, key: str) -> Result:
         return Result("get", self.tree(key), None, self.index)
@@ -254,14 +274,14 @@ class FakeKeys(KeyMethods):
             raise KeyExists(105, "Key already exists", key, self.index)
         if name in ("set", "create"):
             return self.put(name, key, value, ttl)
-        created = self._check_conditions(key, params).created_index
+        previous = self._check_conditions(key, params)
+        action = "compareAndSwap" if name == "swap" or "prevIndex" in params else "update"
         if name != "refresh":
-            action = "compareAndSwap" if name == "swap" else name
-            return self.put(action, key, value, ttl, created)
+            return self.put(action, key, value, ttl, previous.created_index)
         self.index += 1
         node = self.nodes[key]
         self.nodes[key] = node._replace(modified=self.index, expires_s=self._schedule_expiry(ttl))
-        return Result("update", self._get_node(key), None, self.index)
+        return Result(action, self._get_node(key), previous, self.index)
 
     def _delete(self, key: str, params: dict[str, str]) -> Result:
         if "recursive" in params and key not in self.nodes:
@@ -272,11 +292,17 @@ class FakeKeys(KeyMethods):
 
     def _check_conditions(self, key: str, params: dict[str, str]) -> KeyNode:
         """Return the node if it meets the request's conditions. Raises CompareFailed otherwise."""
+        if params.get("prevValue") == "":
+            message = "PrevValue is Required in POST form"
+            raise ValueRequired(201, message, '"prevValue" cannot be empty')
         node = self._get_node(key)
-        if params.get("prevIndex", str(node.modified_index)) != str(node.modified_index):
-            raise CompareFailed(101, "Compare failed", f"[{params['prevIndex']}]", self.index)
-        if params.get("prevValue", node.value) != node.value:
-            raise CompareFailed(101, "Compare failed", "[another value]", self.index)
+        failed = [
+            f"[{params[name]} != {actual}]"
+            for name, actual in (("prevValue", node.value), ("prevIndex", str(node.modified_index)))
+            if params.get(name, actual) != actual
+        ]
+        if failed:
+            raise CompareFailed(101, "Compare failed", " ".join(failed), self.index)
         return node
 
     def watch(
@@ -292,9 +318,13 @@ class FakeKeys(KeyMethods):
     def next_event(self, key: str, recursive: bool, after: int) -> WatchEvent | None:
         """Return the first event above index `after` that matches a watch on `key`, or None."""
         self.expire()
+        key = stored_key(key)
         first = bisect_right(self.events, after, key=lambda event: event.index)
         for event in islice(self.events, first, None):
-            if event.key == key or (recursive and event.key.startswith(f"{key}/")):
+            if event.key == key or (recursive and is_within(event.key, key)):
+                return event
+            # A directory's only event is its deletion, which also concerns the keys below it.
+            if event.node.dir and is_within(key, event.key):
                 return event
         return None
 
@@ -316,28 +346,40 @@ class FakeWatch:
         self, keys: FakeKeys, key: str, recursive: bool, after: int | None, initial: bool
     ) -> None:
         self._keys = keys
-        self._key = key
+        self._key = stored_key(key)
         self._recursive = recursive
         self._after = keys.index if after is None else after
         self._initial = initial
+        self._start_index = keys.index
+        self._closed = False
 
     def __aiter__(self) -> AsyncIterator[WatchEvent | Resync]:
         return self
 
     async def __anext__(self) -> WatchEvent | Resync:
         await asyncio.sleep(LATENCY_S)
-        if self._initial:
+        if self._initial and not self._closed:
             while self._keys.down:  # noqa: ASYNC110 - tests just set it
                 await asyncio.sleep(CALLER_TIMEOUT_S)
             self._initial = False
             return self.resync("initial")
-        while True:
+        while not self._closed:
             event = self._keys.next_event(self._key, self._recursive, self._after)
-            if event is not None:
-                self._after = event.index
+            if event is None:
+                self._after = max(self._after, self._keys.index)
+                await self._keys.wait_for_news()
+                continue
+            self._after = event.index
+            if self._wants(event):
                 return event
-            self._after = max(self._after, self._keys.index)
-            await self._keys.wait_for_news()
+        raise StopAsyncIteration
+
+    def _wants(self, event: WatchEvent) -> bool:
+        """A server reports a parent's deletion only if the key existed, or from its history."""
+        if is_within(event.key, self._key) or event.index <= self._start_index:
+            return True
+        deleted = self._keys._deleted_files.get(event.index, ())
+        return any(is_within(key, self._key) for key in deleted)
 
     def resync(self, reason: str) -> Resync:
         """Skip the pending events, and return the current state instead."""
@@ -355,7 +397,8 @@ class FakeWatch:
         await self.aclose()
 
     async def aclose(self) -> None:
-        pass
+        self._closed = True
+        self._keys._wake()
 
 
 def each_fault(calls: int) -> Iterable[tuple[int, Fault]]:
