@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
 from urllib.parse import urlsplit
+from weakref import WeakSet
 
 from kvraft.client.loopthread import PortalOwner
 from kvraft.testing.access import Credentials, TlsMode
@@ -174,6 +175,7 @@ class Cluster(_Secured):
         self._remote = remote = RemoteCluster()
         self._enable_v3 = enable_v3
         self._clients: list[SyncClient] = []
+        self._released_clients: WeakSet[SyncClient] = WeakSet()
         self._shared: SyncClient | None = None
         try:
             remote.call(
@@ -200,6 +202,7 @@ class Cluster(_Secured):
 
     def close(self) -> None:
         """Stop the cluster and close its clients; a second call does nothing."""
+        self._clients[:0] = self._released_clients
         self._close_clients(keep=0)
         self._remote.close()
 
@@ -210,6 +213,12 @@ class Cluster(_Secured):
             client.close()
         if self._shared in clients:
             self._shared = None
+
+    def _release_clients(self, *, keep: set[SyncClient]) -> None:
+        """Hold all other clients weakly, so that each stops once nothing else refers to it."""
+        for client in set(self._clients) - keep:
+            self._released_clients.add(client)
+            self._clients.remove(client)
 
     # --- status ----------------------------------------------------------------------------
 

@@ -32,25 +32,27 @@ import importlib
 import itertools
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 import pytest
 
 from kvraft.testing import _real_file_system
 
 if TYPE_CHECKING:
+    from kvraft.client.sync import SyncClient
     from kvraft.testing.cluster import Cluster, Server
 
 _CHANNEL: Final = "kvraft_once"  # in the workerinput of a remote worker
 _PID: Final = os.getpid()
 _CLUSTER: Final = "kvraft.testing.cluster"
-_SERVER_FIXTURES: Final = frozenset(
-    "kvraft_server kvraft_v3_server kvraft_cluster kvraft_session_server "
-    "kvraft_v3_session_server".split()
-)
+_SHARED_FIXTURES: Final = frozenset(("kvraft_session_server", "kvraft_v3_session_server"))
+_SERVER_FIXTURES: Final = _SHARED_FIXTURES | {"kvraft_server", "kvraft_v3_server", "kvraft_cluster"}
+# For each shared server, these are the clients that keep running although nothing refers to them.
+_kept_clients: Final[WeakKeyDictionary[Cluster, set[SyncClient]]] = WeakKeyDictionary()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -62,6 +64,32 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         with contextlib.suppress(Exception):
             _import(session.config, "kvraft.testing.remote").running_host()
             _import(session.config, _CLUSTER)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> Generator[None, Any, None]:
+    """Keep the clients of a fixture that outlives the test, because they may renew its claims."""
+    earlier = {cluster: set(cluster._clients) for cluster in _kept_clients}
+    outcome = yield
+    if fixturedef.scope != "function":
+        for cluster, clients in earlier.items():
+            _kept_clients[cluster] |= set(cluster._clients) - clients
+    # A suite may override these fixtures, with a server, a cluster or an object of its own.
+    if fixturedef.argname in _SHARED_FIXTURES and not outcome.excinfo and _CLUSTER in sys.modules:
+        shared = getattr(outcome.get_result(), "cluster", outcome.get_result())
+        if isinstance(shared, sys.modules[_CLUSTER].Cluster):
+            _kept_clients.setdefault(shared, set(shared._clients))
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
+    """Release the test's clients of the shared servers. Each has a thread and four open files."""
+    yield
+    for cluster, kept in _kept_clients.items():
+        # A test without a temporary directory may leave its locks and leases to later tests.
+        if "kvraft_directory" not in getattr(item, "fixturenames", ()):
+            kept.update(each for each in cluster._clients if each._wrapped._key_owners.any_active)
+        cluster._release_clients(keep=kept)
 
 
 @pytest.fixture

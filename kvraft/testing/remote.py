@@ -41,10 +41,16 @@ GREETING: Final = b"kvraft test host\n"
 _HOST_MAIN: Final = (
     "import sys; sys.path[:] = sys.argv[1:]; from kvraft.testing.host import main; main()"
 )
+_STANDARD_DIRECTORIES: Final = (os.path.dirname(weakref.__file__), "lib-dynload", "DLLs")
 # As they are at import, which is usually before any test has patched them.
 _EXECUTABLE: Final = sys.executable
-_SEARCH_PATH: Final = [os.path.abspath(entry) for entry in sys.path]
 _ENVIRONMENT: Final = dict(os.environ)
+# The standard library comes first. Pytest prepends the tests' directory, where a `logging.py` is
+# harmless only to a process that has already imported the real module.
+_SEARCH_PATH: Final = sorted(
+    map(os.path.abspath, sys.path),
+    key=lambda entry: not entry.endswith(_STANDARD_DIRECTORIES),
+)
 _PACKAGE_PARENT: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
 
 

@@ -341,6 +341,92 @@ def test_failing_tests_leak_no_threads_or_descriptors(pytester: pytest.Pytester)
     done.assert_outcomes(passed=3, failed=5)
 
 
+SHARED_CLIENTS = """
+import gc
+import threading
+
+import pytest
+
+referenced = []
+
+
+def running_clients():
+    gc.collect()
+    return sum(thread.name == "kvraft-client" for thread in threading.enumerate())
+
+
+@pytest.fixture(scope="session", autouse=True)
+def all_are_closed_with_the_server():
+    yield
+    assert running_clients() == 0
+
+
+@pytest.fixture(scope="module")
+def primary(kvraft_session_server):
+    kvraft_session_server.client().claim("/primary", "db1").acquire()
+
+
+@pytest.fixture
+def client(kvraft_session_server):
+    return kvraft_session_server.client()
+
+
+def test_wider_fixture_and_reference(kvraft_directory, client, request):
+    request.getfixturevalue("primary")
+    client.get("/primary")
+    referenced.append(client)
+
+
+def test_claim_without_a_directory(kvraft_session_server, client):
+    client.claim("/standby", "db2").acquire()
+    kvraft_session_server.client().get("/standby")
+
+
+def test_claims_with_a_directory(client, kvraft_directory, kvraft_session_server):
+    client.claim(f"{kvraft_directory}/a", "1").acquire()
+    kvraft_session_server.client().claim(f"{kvraft_directory}/b", "1").acquire()
+
+
+def test_remaining_clients():
+    assert referenced[0].get("/primary").value == "db1"
+    assert running_clients() == len(["shared_client", "referenced", "primary", "standby"])
+"""
+OVERRIDE = """
+from kvraft.testing import Cluster
+
+@pytest.fixture(scope="module")
+def kvraft_session_server():
+    with Cluster(1) as cluster:
+        yield cluster
+"""
+
+
+@pytest.mark.parametrize("override", ["", OVERRIDE], ids=["default", "overridden"])
+def test_shared_server_keeps_only_the_clients_that_are_in_use(pytester, override):
+    pytester.makepyfile(SHARED_CLIENTS + override)
+    pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=4)
+
+
+def test_clean_server_is_reset_before_and_after_its_test(pytester):
+    pytester.makepyfile(
+        """
+        import pytest
+
+        @pytest.mark.parametrize("kind", ["session", "clean", "session"])
+        def test(request, kind):
+            server = request.getfixturevalue(f"kvraft_v3_{kind}_server")
+            assert server.client(timeout_s=60).set("/a", "1").created
+        """
+    )
+    pytester.runpytest_subprocess().assert_outcomes(passed=3)
+
+
+def test_modules_beside_the_tests_do_not_replace_the_servers_standard_library(pytester):
+    test = "def test(kvraft_server): kvraft_server.restart()"
+    pytester.makepyfile(**{"tests/test_it": test, "tests/logging": "", "tests/math": ""})
+    pytester.runpytest_subprocess().assert_outcomes(passed=1)
+
+
 def test_plugin_defers_heavy_imports_until_a_fixture_is_used(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
