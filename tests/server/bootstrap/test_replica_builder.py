@@ -14,14 +14,18 @@ from kvraft.core.raft.entry import (
     HardState,
     decode_conf_change,
 )
+from kvraft.core.raft.log import RaftLog
 from kvraft.core.replica import membership
 from kvraft.core.storage import Identity, Recovered
+from kvraft.core.storage.recover import Evicted, LogTail
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.marks import mark_record
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.server.bootstrap import replica_builder
 from tests.core.replica.replicas import ELECTION_TICKS, MS, TICK_MS, Cluster, infos, settings
+from tests.core.store.histories import marks_at
 
 CLUSTER = {
     "b": ("http://10.0.0.2:2380",),
@@ -166,3 +170,20 @@ def test_invalid_snapshot_raises_corrupt_snapshot():
     for chunks in ([b"\xc1"], [], [b"not a chunk", b""]):
         with pytest.raises(CorruptSnapshot):
             Store.restore(chunks)
+
+
+@pytest.mark.parametrize("evicts", [False, True])
+@pytest.mark.parametrize("commit", [3, 4, 5, 6])
+def test_restarting_member_presents_exactly_its_committed_marks(commit, evicts):
+    history, recovered = {4: 11, 6: 22}, recovered_log(5, commit)
+    entries = recovered.entries
+    for index, nonce in history.items():
+        data = encode_request(index, mark_record(marks_at(index - 1, history), nonce))
+        entries[index - 1] = Entry(2, index, EntryKind.NORMAL, data)
+    if evicts:
+        log = RaftLog(0, 0, entries[:commit])
+        log.evict(commit)
+        marks = [entry for entry in entries[:commit] if entry.index in history]
+        tail = LogTail(entries[commit:], Evicted(log, entries[:1], marks))
+        recovered = recovered._replace(entries=tail)
+    assert restarted(recovered, Store()).marks() == marks_at(commit, history)

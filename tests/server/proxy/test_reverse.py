@@ -16,6 +16,7 @@ from tests.support.loops import until
 from tests.support.scripted import Close, breaks, http_response, sends
 
 pytestmark = pytest.mark.asyncio
+LONG = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (2 * SMALL_RESPONSE_BYTES)
 CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
@@ -504,6 +505,40 @@ async def test_watch_is_closed_when_its_member_becomes_unresponsive(tmp_path):
         assert (await client.head()).status == 200
         with pytest.raises(asyncio.IncompleteReadError):
             await client.chunk()
+
+
+@pytest.mark.parametrize("head", [CHUNKED, LONG], ids=["chunked", "sized"])
+@pytest.mark.parametrize("stage", ["headers", "body", "resumed"])
+async def test_hung_member_is_detected_at_each_stage_of_a_response(tmp_path, member, head, stage):
+    writers = []
+
+    async def begin(_seen, writer):
+        writer.write(head)
+        writers.append(writer)
+
+    async def fail_probes():
+        member.on_probe = breaks()
+        for _ in range(MAX_FAILED_PROBES):
+            await proxy._health.probe([member.url])
+
+    member.act = begin
+    async with proxying(tmp_path, member, clock=ManualClock()) as (proxy, connect):
+        client = await connect()
+        client.send("GET", "/v2/keys/a")
+        await client.head()
+        (connection,) = proxy._port.connections
+        if stage == "resumed":
+            connection.pause_writing()
+        if stage != "headers":
+            writers[0].write(b"1\r\na\r\n")
+            await client.reader.readuntil(b"a\r\n")
+        if stage == "resumed":
+            await fail_probes()
+            assert not connection.transport.is_closing(), "it waits for the client, not the member"
+            connection.resume_writing()
+        await fail_probes()
+        assert connection.transport.is_closing()
+        assert await client.reader.read() == b""
 
 
 @pytest.mark.ci
