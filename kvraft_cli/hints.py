@@ -22,7 +22,7 @@ from kvraft.lib.cli.errors import (
     Topic,
     Usage,
 )
-from kvraft.lib.cli.flags import BOOL, HELP, Command, Flags, parse
+from kvraft.lib.cli.flags import BOOL, HELP, Command, Flags, Parsed, parse
 from kvraft.lib.go.flag import is_flag
 from kvraft.lib.quoting import without_credentials
 from kvraft_cli.help_text import align_columns, group_help, short_group_help
@@ -215,6 +215,25 @@ def _move_globals_first(words: Sequence[str]) -> list[str]:
         if flag.kind is not BOOL and "=" not in word:
             moved.append(next(remaining, "VALUE"))
     return [*words[: len(words) - len(rest) - 1], *moved, name, *stay]
+
+
+def command_warnings(command: Command, words: Sequence[str], parsed: Parsed) -> Iterator[str]:
+    """Yield a warning for each part of a valid command line that etcdctl's rules misread."""
+    meant = parse(command.flags, words, anywhere=True)
+    # Only one of the two parsers keeps a `--` that follows an argument.
+    typed, used = ([word for word in each.arguments if word != "--"] for each in (meant, parsed))
+    if not meant.error and typed != used:
+        yield (
+            f"warning: the arguments are read as `{shlex.join(parsed.arguments)}`; "
+            "put all options before the arguments\n"
+        )
+    flags = parsed.flags
+    for name in ("swap-with-value", "with-value"):
+        if name in flags.given and not flags.text(name):
+            yield f"warning: an empty --{name} compares nothing; compare the key's index instead\n"
+    for name in ("swap-with-index", "with-index"):
+        if name in flags.given and not flags.number(name):
+            yield f"warning: --{name} 0 compares nothing; `-o extended get` shows the key's index\n"
 
 
 def stdin_value_hint(command: str, key: str) -> str:

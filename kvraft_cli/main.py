@@ -121,7 +121,13 @@ def _run_command(
         return extra_command.run(command, make_context(flags), words)
     parsed = _parse_command(command, group, words)
     function = command.load("kvraft_cli.commands")
-    code: int = function(make_context(flags), parsed.flags, parsed.arguments)
+    context = make_context(flags)
+    if command.flags and context.stderr.isatty():
+        from kvraft_cli.hints import command_warnings
+
+        context.stderr.write("".join(command_warnings(command, words, parsed)))
+        context.stderr.flush()
+    code: int = function(context, parsed.flags, parsed.arguments)
     return code
 
 

@@ -279,3 +279,27 @@ def test_timeout_hint_suggests_cluster_health_with_the_same_endpoints():
     words = ["--endpoints", "http://h:1", "set", "/a", "1"]
     hint = failure_hint(command_failure(ClusterUnavailable(attempts)), words, {})
     assert "`kvraftctl --endpoints http://h:1 cluster-health` shows whether" in hint
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("set /pw --ttl 500 secret", "the arguments are read as `secret /pw`"),
+        ("set --ttl 500 /a 1 --ttl 9", "the arguments are read as `/a 1 --ttl 9`"),
+        ("set /a 1 --swap-with-value ''", "an empty --swap-with-value compares nothing"),
+        ("set /a 1 --swap-with-index 0", "--swap-with-index 0 compares nothing"),
+        ("rm /a --with-value=", "an empty --with-value compares nothing"),
+        ("rm /a --with-index 0", "--with-index 0 compares nothing"),
+        ("set /a 1 --ttl 500 --swap-with-value old", ""),
+        ("set --ttl 500 /a -5", ""),
+        ("set --ttl 500 -- /a --ttl=9", ""),
+        ("exec-watch -r /a -- ls -r", ""),
+        ("exec-watch /a -r -- ls -r", ""),
+    ],
+)
+def test_misread_command_line_gets_a_warning_only_on_a_terminal(line, warning):
+    words = ("--endpoints", closed_url(), *shlex.split(line))
+    shown, piped = kvraftctl(*words, terminal=True), kvraftctl(*words)
+    assert (shown.code, shown.out) == (piped.code, piped.out)
+    assert "".join(re.findall("warning: (.*);", shown.err)) == warning
+    assert "warning" not in piped.err
