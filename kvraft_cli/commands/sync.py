@@ -12,11 +12,14 @@ import signal
 import time
 from collections.abc import Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
+from kvraft.client.tree import is_within
 from kvraft.lib.go.durations import parse_whole
+from kvraft.lib.quoting import escape_controls
 from kvraft.lib.system import loops
 from kvraft_cli.commands.diff import format_difference
 from kvraft_cli.extra_command import (
@@ -40,7 +43,14 @@ from kvraft_cli.extra_command import (
 )
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.hidden_keys import HiddenPlan, create_missing, plan_hidden, read_hidden
-from kvraft_cli.mirror.status import DIFFERENCE_MEANING, omitted_data, undetectable_data
+from kvraft_cli.mirror.status import (
+    DIFFERENCE_MEANING,
+    DIRECTORY_CONFLICT,
+    describe_file_above,
+    omitted_data,
+    undetectable_data,
+)
+from kvraft_cli.mirror.store_io import file_above
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
 
 if TYPE_CHECKING:
@@ -159,9 +169,10 @@ async def run(context: Context, settings: Settings) -> int:
             omitted = plan.describe_skipped() + await omitted_data(
                 source, target, roots, auto_hidden=not settings.no_auto_hidden
             )
-            for text in omitted + await undetectable_data(source, settings.prefix):
+            found, conflicts = await _split_conflicts(target, settings, found + plan.missing)
+            for text in conflicts + omitted + await undetectable_data(source, settings.prefix):
                 print_line(context.stdout, f"not copied: {text}")
-            _show_plan(context, settings, found + plan.missing)
+            _show_plan(context, settings, found)
             return 0
         if mirror.status.target_keys:
             _check_no_foreign_keys(settings, found)
@@ -236,6 +247,27 @@ def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) 
         )
 
 
+async def _split_conflicts(
+    target: Client, settings: Settings, found: Sequence[Difference]
+) -> tuple[list[Difference], list[str]]:
+    """Return the differences that a run can resolve, and descriptions of the other ones."""
+    roots = (settings.prefix, *settings.hidden)
+    blocked_roots: list[str] = []
+    resolvable, conflicts = [], []
+    for difference in found:
+        key, kind, _, existing = difference
+        file = await file_above(target, key) if key in roots and not existing else None
+        # A run replaces a file that is within another root.
+        if file and all(each.key != file for each in found):
+            blocked_roots.append(key)
+            conflicts.append(f"{key}: {describe_file_above(file)}")
+        elif kind is DifferenceKind.TYPE and existing and existing.is_dir and not settings.delete:
+            conflicts.append(f"{key}: {DIRECTORY_CONFLICT}")
+        elif not any(is_within(key, root) for root in blocked_roots):
+            resolvable.append(difference)
+    return resolvable, conflicts
+
+
 def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]) -> None:
     now = time.monotonic()
     kept = 0
@@ -244,7 +276,9 @@ def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]
             kept += 1
             continue
         verb = VERBS.get(difference.kind, "replace")
-        context.stdout.write(verb + format_difference(difference, now)[1:] + "\n")
+        # A change leads from the target's state to the source's, which is the reverse of `diff`.
+        change = difference._replace(source=difference.target, target=difference.source)
+        context.stdout.write(verb + format_difference(change, now)[1:] + "\n")
     context.stdout.flush()
     if kept:
         print_line(
@@ -275,6 +309,7 @@ class _SyncRun:
 
     async def run(self) -> int:
         settings, mirror = self._settings, self._mirror
+        mirror.on_warning = partial(print_line, self._context.stderr)
         showing = asyncio.create_task(self._show())
         with self._handling_signals():
             try:
@@ -294,6 +329,8 @@ class _SyncRun:
                 await mirror.stop()
                 showing.cancel()
                 await asyncio.gather(showing, return_exceptions=True)
+        if mirror.status.data_loss:
+            lines.insert(1, mirror.status.data_loss)
         for line in lines:
             print_line(self._context.stdout, line)
         return 0 if identical else EXIT_DIFFERENT
@@ -386,6 +423,11 @@ class _SyncRun:
         from kvraft.lib.cli.sanitize import raw_terminal
 
         console = Console(file=raw_terminal(self._context.stdout))
+        if self._context.stderr.isatty():
+            # The display would overwrite a line that bypasses its console.
+            self._mirror.on_warning = lambda text: console.out(
+                escape_controls(text), style="red", highlight=False
+            )
         with Live(console=console, auto_refresh=False, transient=True) as live:
             while True:
                 with suppress(ValueError):
@@ -396,8 +438,6 @@ class _SyncRun:
         from rich.console import Group
         from rich.table import Table
         from rich.text import Text
-
-        from kvraft.lib.quoting import escape_controls
 
         self._mirror.update_source_error()
         status = self._mirror.status

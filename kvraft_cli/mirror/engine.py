@@ -72,6 +72,8 @@ NEVER: Final = math.inf
 # The tolerance for expiry times, which are inexact: each of the two servers rounds TTLs up to whole
 # seconds, and responses take time to arrive.
 TTL_TOLERANCE_S: Final = 2.5
+# The reason of a `Resync` begins with one of these if the store was restored or has started empty.
+_LOST_HISTORY: Final = ("the store's index went back", "the cluster id changed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +121,7 @@ class Mirror:
         """`bulk_writer`, if given, is the fast path for writes at the target."""
         self.status: Final = MirrorStatus()
         self.failed: BaseException | None = None  # the fatal error, if any
+        self.on_warning: Callable[[str], None] = lambda _: None
         self._source = source
         self._target = target
         self._settings = settings
@@ -311,9 +314,19 @@ class Mirror:
         self.status.resyncs += 1
         self._last_event_s = now
         root.resyncs += 1
+        if item.reason.startswith(_LOST_HISTORY):
+            self._report_data_loss(item.reason)
         newer = Model(root.key, flatten(item.node, now))
         root.index = item.index
         self._add_steps(root.model.replace_with(newer, TTL_TOLERANCE_S))
+
+    def _report_data_loss(self, evidence: str) -> None:
+        if not self.status.data_loss:
+            self.status.data_loss = (
+                f"warning: the source has lost data or was replaced ({evidence}); "
+                "the target follows it, and loses the same data"
+            )
+            self.on_warning(f"kvraftctl sync: {self.status.data_loss}")
 
     async def _has_missed_changes(self) -> bool:
         """Ask the source, because a silent watch may only have a stalled connection."""
@@ -337,13 +350,15 @@ class Mirror:
             root.read_index = root.index
             return
         root.journal = []
-        resyncs = root.resyncs
+        # Events may overtake the read, so only the index from before the read is a lower limit.
+        resyncs, known_index = root.resyncs, root.index
         try:
             tree, index = await self._read(self._source, root.key, root.model.entries)
             if root.resyncs != resyncs:
                 return
             newer = Model(root.key, tree)
-            # The index decreases here if the source has lost data.
+            if index < known_index:
+                self._report_data_loss(f"its index went back from {known_index} to {index}")
             root.index = index
             for event, arrived in root.journal:
                 if event.index > index:
@@ -413,7 +428,7 @@ class Mirror:
             for key, entry in root.model.entries.items():
                 if target is None:
                     given = self._writer.copy_expiry.get(key)
-                elif (found := target.get(key)) is not None:
+                elif (found := target.get(key)) is not None and found.is_dir == entry.is_dir:
                     given = found.expires_at
                 else:
                     continue

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
 
 DIFFERENCE_MEANING: Final = "keys that still differ between the clusters"
+DIRECTORY_CONFLICT: Final = "the target has a directory of that name; pass --delete to replace it"
 MAX_LISTED: Final = 10  # keys that the verdict lists
 
 
@@ -50,6 +51,7 @@ class MirrorStatus:
     replaced: int = 0
     last_error: str = ""  # why requests currently fail
     source_error: str = ""  # why no events come from the source
+    data_loss: str = ""  # the warning, once the source has lost data
 
     @property
     def difference(self) -> int:
@@ -105,6 +107,8 @@ class MirrorStatus:
             ]
         more = f"; {self.extra} more keys only at the target" if self.extra else ""
         advice = "it is safe to switch" if is_complete else "review `not copied` before you switch"
+        if self.data_loss:
+            advice = "check the target for lost data before you switch"
         return True, [
             f"IDENTICAL: {self.keys} keys at the source's index {before}{more}",
             f"the source's index has since advanced to {after}: stop all writes to it, and run "
@@ -112,6 +116,11 @@ class MirrorStatus:
             if moved
             else f"the source did not change while both were compared: {advice}",
         ]
+
+
+def describe_file_above(file: str) -> str:
+    """Explain why nothing can be written below this file of the target."""
+    return f"{file} is not a directory at the target; remove that key"
 
 
 async def omitted_data(

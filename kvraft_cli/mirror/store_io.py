@@ -5,16 +5,19 @@ They raise the client's errors, except those which mean that the work is already
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import TypeAlias
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TypeAlias, TypeVar
 
 from kvraft.client.client import Client
-from kvraft.client.errors import KeyNotFound, NotADirectory, NotAFile
+from kvraft.client.errors import EtcdError, KeyNotFound, NotADirectory, NotAFile, Unauthorized
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft_cli.json_stream import NODES_END, NotStreamable, Reader, unescape
 from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.tree import Entry, Tree, flatten
+
+T = TypeVar("T")
 
 
 class Listing(Reader):
@@ -174,3 +177,25 @@ async def read(server: KeyOperations, key: str) -> tuple[KeyNode | None, int]:
     except (KeyNotFound, NotADirectory) as error:
         return None, error.index
     return result.node, result.etcd_index
+
+
+async def read_as_permitted(read_path: Callable[[str], Awaitable[T]], key: str) -> T:
+    """Read `/a`, or `/a/` if that is denied: the permission `/a/*` covers only the second path."""
+    try:
+        return await read_path(key)
+    except Unauthorized:
+        if key != "/":
+            with suppress(EtcdError):
+                return await read_path(f"{key}/")
+        raise
+
+
+async def file_above(server: KeyOperations, key: str) -> str | None:
+    """Return the file that exists instead of one of the key's parent directories, if any."""
+    try:
+        await server.get(key, quorum=True)
+    except NotADirectory as error:
+        return error.cause
+    except (KeyNotFound, Unauthorized):
+        pass
+    return None

@@ -24,7 +24,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import BULK_BATCH_SIZE, BulkWriter, Put, put, refresh
 from kvraft_cli.mirror.model import PendingSteps, Remove, Step, UpdateTtl, Write
-from kvraft_cli.mirror.status import MirrorStatus
+from kvraft_cli.mirror.status import DIRECTORY_CONFLICT, MirrorStatus, describe_file_above
 from kvraft_cli.mirror.tree import Entry
 
 # The longest pause between retries. It is short, so that a target that recovers is noticed soon.
@@ -101,7 +101,14 @@ class TargetWriter:
         """Take a batch of steps that one worker may apply concurrently; none during a backoff."""
         if self._clock() < self._backoff_until:
             return []
-        return list(islice(self.pending.ready(), BULK_BATCH_SIZE if self._bulk_writer else 1))
+        steps = islice(self.pending.ready(), BULK_BATCH_SIZE if self._bulk_writer else 1)
+        # A key with a conflict has no copy, so a TTL would make the target's own node expire.
+        return [
+            Write(step.key)
+            if type(step) is UpdateTtl and step.key in self._status.conflicts
+            else step
+            for step in steps
+        ]
 
     async def _try_step(self, step: Step, problem: OutcomeUnknown | None) -> None:
         """Apply one step with the client, unless an earlier attempt left a `problem`.
@@ -196,14 +203,17 @@ class TargetWriter:
         if self._delete_extra:
             self.add([Remove(step.key), Write(step.key)])
         else:
-            self._status.conflicts[step.key] = (
-                "the target has a directory of that name; pass --delete to replace it"
-            )
+            self._status.conflicts[step.key] = DIRECTORY_CONFLICT
 
     def _file_in_the_way(self, step: Step, error: EtcdError) -> None:
         """The target has a file where the source has a directory: write that directory first."""
-        self.pending.failed(step)
         wanted = self._source_entry(error.cause)
+        if wanted is None and self._source_entry(step.key) is not None:
+            # The file is above the key's root, where the mirror must not change anything.
+            self.pending.done(step)
+            self._status.conflicts[step.key] = describe_file_above(error.cause)
+            return
+        self.pending.failed(step)
         if wanted is not None and wanted.is_dir:
             self.add([Write(error.cause)])
         else:

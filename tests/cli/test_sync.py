@@ -1,13 +1,18 @@
 """`sync`: the plan, the copy, the safety checks, and the final verdict."""
 
+import asyncio
+from contextlib import ExitStack
+
 import pytest
 
 from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
+from kvraft.embedded.sync import SyncNode
 from kvraft_cli.mirror.engine import Mirror
 from tests.cli.conftest import interrupt, kvraftctl
-from tests.support.sockets import closed_url
+from tests.support.loops import until
+from tests.support.sockets import closed_url, free_ports
 
 
 def test_dry_run_writes_nothing_and_sync_once_copies_and_verifies(source, target):
@@ -309,3 +314,41 @@ def test_interrupt_verifies_the_copy_and_prints_the_verdict(source, target, term
     if terminal:
         assert "difference" in ran.out
         assert "Ctrl-C: verify and exit" in ran.out
+
+
+def test_key_above_the_prefix_is_kept_and_reported(source, target):
+    target.client.set("/app", "mine")
+    for mode, code in (("--dry-run", 0), ("--once", 1)):
+        ran = kvraftctl("sync", mode, "--delete", "--prefix", "/app/name", source.url, target.url)
+        assert "/app/name: /app is not a directory at the target; remove that key" in ran.out
+        assert (ran.code, target.keys()) == (code, {"/app": "mine"})
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("name", "terminal"), [("old", False), ("old", True), ("new", False)])
+def test_source_that_restarts_empty_is_followed_with_a_warning(target, monkeypatch, name, terminal):
+    """Under a new name, the source also has a new cluster ID."""
+    url = f"http://127.0.0.1:{free_ports(1)[0]}"
+    running = ExitStack()
+
+    def restart():
+        running.close()
+        running.enter_context(SyncNode(name=name, client_url=url))
+
+    async def restart_and_wait(mirror, _seconds):
+        await asyncio.to_thread(restart)
+        await until(lambda: mirror.status.removals)
+
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr(Mirror, "wait_idle", restart_and_wait)
+    with running:
+        node = running.enter_context(SyncNode(name="old", client_url=url))
+        # The index must exceed that of a new store, which makes a few writes of its own.
+        for number in range(10):
+            node.set("/a", str(number))
+        ran = kvraftctl("sync", url, target.url, terminal=terminal)
+    assert (ran.code, target.keys()) == (0, {})
+    progress, _, summary = ran.out.partition("done: ")
+    assert (progress if terminal else ran.err).count("the source has lost data") == 1
+    assert "the source has lost data" in summary
+    assert "safe to switch" not in summary

@@ -399,3 +399,43 @@ async def test_check_forgets_the_index_of_a_source_that_has_lost_data(pair):
         root.index += 1000
         await pair.mirror.check()
         assert root.index == await pair.mirror.source_index()
+        assert "its index went back" in pair.mirror.status.data_loss
+
+
+async def test_deletion_that_overtakes_a_read_is_not_data_loss(pair):
+    await pair.source.set("/a", "1")
+    read = pair.mirror._read
+
+    async def read_then_delete(*arguments):
+        pair.mirror._read = read
+        result = await read(*arguments)
+        await pair.source.delete("/a")
+        await pair.until_same()
+        return result
+
+    async with pair.live():
+        pair.mirror._read = read_then_delete
+        await pair.mirror.check()
+    assert pair.mirror.status.data_loss == ""
+
+
+async def test_copy_continues_once_a_file_above_the_root_is_removed(pair):
+    await pair.source.set("/a/b/c", "1")
+    await pair.target.set("/a", "mine")
+    pair.configure(roots=("/a/b",))
+    async with pair.live():
+        assert set(pair.mirror.status.conflicts) == {"/a/b", "/a/b/c"}
+        await pair.target.delete("/a")
+        await pair.mirror.check()
+        await pair.mirror.wait_drained()
+    assert (await pair.differences(), pair.mirror.status.difference) == ([], 0)
+
+
+async def test_conflicting_directory_does_not_get_the_ttl_of_the_file(pair):
+    await pair.source.set("/a", "1", ttl=100)
+    await pair.target.set("/a/mine", "1")
+    async with pair.live():
+        found = await pair.mirror.settle(2)
+    assert (await pair.target.get("/a")).node.ttl is None
+    assert DifferenceKind.TTL not in {each.kind for each in found}
+    assert "pass --delete" in pair.mirror.status.conflicts["/a"]
