@@ -29,7 +29,7 @@ from kvraft_cli.extra_command import (
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.hidden_keys import plan_hidden, read_hidden
 from kvraft_cli.mirror.status import omitted_data
-from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
+from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare, count_replaced
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
@@ -95,6 +95,11 @@ async def run(context: Context, settings: Settings) -> int:
         omitted = plan.describe_skipped()
         if not settings.quiet:
             omitted += await omitted_data(source, target, roots, auto_hidden=auto_hidden)
+            if replaced := count_replaced(hidden) + sum(count_replaced(ours) for ours, _ in read):
+                omitted.append(
+                    f"the invalid UTF-8 in {plural(replaced, 'key')}, "
+                    "which the API replaces with U+FFFD"
+                )
     tolerance_s = float("inf") if settings.ignore_ttl else settings.tolerance
     found = (each for trees in read for each in compare(*trees, tolerance_s))
     count = _print_differences(context, settings, itertools.chain(found, plan.missing))
@@ -112,10 +117,15 @@ async def _read_trees(source: Client, target: Client, root: str) -> tuple[Tree, 
     """Read both trees at the same time."""
     ours: Tree = {}
     theirs: Tree = {}
-    clock = time.monotonic
+
+    async def read(client: Client, tree: Tree, like: Tree) -> None:
+        await store_io.read_as_permitted(
+            lambda path: store_io.read_tree(client, path, time.monotonic, tree, like), root
+        )
+
     await asyncio.gather(
-        with_error_prefix("SOURCE", store_io.read_tree(source, root, clock, ours, theirs)),
-        with_error_prefix("TARGET", store_io.read_tree(target, root, clock, theirs, ours)),
+        with_error_prefix("SOURCE", read(source, ours, theirs)),
+        with_error_prefix("TARGET", read(target, theirs, ours)),
     )
     return ours, theirs
 

@@ -41,7 +41,8 @@ from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import BadExport, ExportHeader, read
 from kvraft_cli.mirror.hidden_keys import plan_hidden, without_skipped
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, rebase_key, without_expired
-from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
+from kvraft_cli.mirror.status import describe_file_above
+from kvraft_cli.mirror.tree import Entry, Tree, clean_key, is_hidden, parents_of, sort_key
 from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
@@ -112,12 +113,23 @@ async def run(context: Context, settings: Settings) -> int:
         for text in () if settings.quiet else plan.describe_skipped("--prefix"):
             print_line(context.stderr, f"not imported: {text}")
         roots = _listing_roots(header, settings, wanted)
-        existing = await _read_existing(client, roots, wanted)
+        existing, other_ttls = await _read_existing(client, roots, wanted)
         # the keys that have another value on the server
         conflicts = [
             key for key, entry in wanted.items() if existing.get(key, entry.value) != entry.value
         ]
         _check_conflicts(settings, existing, conflicts)
+        if other_ttls and settings.overwrite and not settings.quiet:
+            print_line(
+                context.stderr,
+                f"not imported: the different TTL of {plural(len(other_ttls), 'key')} with the "
+                f"right value (first: {min(other_ttls)}); use `kvraftctl update` or `updatedir`",
+            )
+        top = next((key for key in wanted if is_within(key, clean_key(roots[0]))), None)
+        if top and top not in existing and (file := await store_io.file_above(client, top)):
+            print_line(context.stderr, f"not imported: {roots[0]}: {describe_file_above(file)}")
+            if settings.dry_run:
+                wanted = {key: wanted[key] for key in wanted if not is_within(key, file)}
         count = sum(1 for _ in _missing_keys(settings, wanted, existing))
         if settings.dry_run:
             _show_plan(context, settings, wanted, existing)
@@ -143,7 +155,7 @@ async def run(context: Context, settings: Settings) -> int:
                 print_line(context.stderr, f"kvraftctl import-json: {describe_error(first)}")
                 return EXIT_DIFFERENT
         unchanged = len(existing) - len(conflicts)
-        existing = await _read_existing(client, roots, wanted)
+        existing, _ = await _read_existing(client, roots, wanted)
     lost = _find_lost_keys(importer, _missing_keys(settings, wanted, existing))
     kept = len(conflicts) if settings.if_absent else 0
     return _report(context, settings, importer, unchanged, kept, expired, lost)
@@ -204,18 +216,27 @@ def _transcode_lines(first: bytes, file: IO[bytes], encoding: str) -> Iterator[b
     yield (rest + decoder.decode(b"", final=True)).encode()
 
 
-async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> ExistingKeys:
+async def _read_existing(
+    client: Client, roots: Sequence[str], wanted: Tree
+) -> tuple[ExistingKeys, set[str]]:
+    """Return the wanted keys that exist, and those with equal values of which only one expires."""
     existing: ExistingKeys = {}
+    other_ttls: set[str] = set()
 
     def record_existing(entries: Iterable[tuple[str, Entry]]) -> None:
         for key, entry in entries:
             if (imported := wanted.get(key)) is not None:
+                is_equal = entry.value == imported.value
                 # Equal values are kept once.
-                existing[key] = imported.value if entry.value == imported.value else entry.value
+                existing[key] = imported.value if is_equal else entry.value
+                if is_equal and (entry.expires_at is None) != (imported.expires_at is None):
+                    other_ttls.add(key)
 
     for root in roots:
-        await store_io.scan(client, root, time.monotonic, lambda: record_existing)
-    return existing
+        await store_io.read_as_permitted(
+            lambda path: store_io.scan(client, path, time.monotonic, lambda: record_existing), root
+        )
+    return existing, other_ttls
 
 
 def _listing_roots(header: ExportHeader, settings: Settings, wanted: Tree) -> list[str]:

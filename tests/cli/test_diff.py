@@ -50,3 +50,13 @@ def test_prefix_missing_on_both_sides_is_an_error(source):
     assert (ran.code, ran.err.count("\n")) == (2, 1)
     ran = kvraftctl("sync", "--same-ids", "--once", "--prefix", "/typo", source.url, source.url)
     assert ran == Ran(2, "", f"kvraftctl sync: {reason}\n")
+
+
+def test_diff_reports_that_invalid_utf8_is_not_compared(source, target):
+    source.client.set("/bytes", b"\xff")
+    target.client.set("/bytes", b"\xfe")
+    words = ("diff", "--prefix", "/bytes", source.url, target.url)
+    ran = kvraftctl(*words)
+    assert (ran.code, ran.out) == (0, "")
+    assert ran.err.startswith("not compared: the invalid UTF-8 in 1 key, ")
+    assert kvraftctl(*words, "--quiet") == Ran(0, "", "")

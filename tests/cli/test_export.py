@@ -132,3 +132,21 @@ def test_export_warns_about_invalid_utf8(source):
     ran = source.ctl("export")
     assert "warning: 1 key with invalid UTF-8" in ran.err
     assert "(first: /bytes)" in ran.err
+
+
+@pytest.mark.ci
+def test_permission_below_a_directory_suffices_to_export_import_and_compare_it(source):
+    auth, expected = source.client.auth, source.keys("/app")
+    records = source.ctl("export", "/app").out.splitlines()[1:-1]
+    auth.add_user("root", "secret")
+    auth.add_role("guest")
+    auth.grant("guest", read=["/app/*", "/lock/*"], write=["/app/*"])
+    auth.enable()
+    exported = source.ctl("export", "/app/").out
+    assert exported.splitlines()[1:-1] == records
+    source.client.delete("/app/name")
+    assert source.ctl("import-json", "-", typed=exported.encode()).code == 0
+    assert source.keys("/app/") == expected
+    assert source.ctl("diff", "--prefix", "/app/", source.url, source.url).code == 0
+    for denied in ("/", "/session/", "/lock/"):
+        assert source.ctl("export", denied)[:2] == (2, "")

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
+from kvraft_cli.mirror.importer import Importer
 from tests.cli.conftest import Ran, interrupt
 
 
@@ -149,3 +150,32 @@ def test_import_names_the_argument_that_is_wrong(dump, source):
         ran = source.ctl("import-json", *words)
         assert ran.code == 2, words
         assert text in ran.err
+
+
+def test_overwrite_reports_the_ttls_that_it_keeps(source, dump):
+    assert "TTL" not in source.ctl("import-json", "--overwrite", dump).err
+    source.client.update_dir("/app", ttl=300)
+    source.client.set("/app/name", "web", ttl=300)
+    source.client.set("/lock", "owner")
+    for flags in (["--dry-run"], []):
+        ran = source.ctl("import-json", "--overwrite", *flags, dump)
+        assert ran.code == 0
+        assert "the different TTL of 3 keys with the right value (first: /app)" in ran.err
+    assert source.ctl("import-json", "--overwrite", "--quiet", dump) == Ran(0, "", "")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("flags", "code"), [([], 1), (["--overwrite"], 1), (["--if-absent"], 0)])
+@pytest.mark.parametrize("key", ["/app/name", "/lock", "/empty", "/session", "/app/name/below"])
+def test_concurrent_write_is_never_overwritten(dump, target, monkeypatch, key, flags, code):
+    """The bulk writer tries each key first, and the client repeats a rejected write."""
+    run = Importer.run
+
+    async def write_then_run(self, *arguments):
+        await self._server.set(key, "theirs")
+        await run(self, *arguments)
+
+    monkeypatch.setattr(Importer, "run", write_then_run)
+    ran = target.ctl("import-json", *flags, dump)
+    assert target.keys()[key] == "theirs"
+    assert (ran.code, "changed by another client" in ran.err) == (code, True)
