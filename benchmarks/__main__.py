@@ -45,6 +45,7 @@ BENCHMARKS: Final = {
     "proxy": "throughput through a proxy",
     "observers": "cost and latency of observers",
     "auth": "CPU time of authentication",
+    "scheduler": "CPU time that fleet's scheduler needs to place thousands of units",
     "page": "speed and memory of the web UI",
     "coldstart": "run time of one kvraftctl command",
 }

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import decimal
-import os
 import statistics
 import subprocess
 import sys
@@ -21,7 +20,17 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import kvraft
-from benchmarks.runner import Option, Report, Servers, in_rounds, progress, run_as_command, table
+from benchmarks.runner import (
+    Option,
+    Report,
+    Servers,
+    builds_of,
+    in_rounds,
+    progress,
+    run_as_command,
+    table,
+    worker_command,
+)
 
 OPTIONS: Final = {
     "baseline": Option("", "directory of a second build of kvraft, which is also measured"),
@@ -29,12 +38,6 @@ OPTIONS: Final = {
     "turns": Option(40, "number of turns of each build in a run"),
 }
 TURN_S: Final = 0.05
-ROOT: Final = Path(__file__).parents[1]
-# `benchmarks` is imported before the build is on the path, because an older checkout has its own.
-WORKER: Final = (
-    "import asyncio, sys, benchmarks; sys.path.insert(0, sys.argv[1]);"
-    " from benchmarks.machine_submit import take_turns; asyncio.run(take_turns(*sys.argv[2:]))"
-)
 
 
 class Row(NamedTuple):
@@ -97,6 +100,10 @@ async def take_turns(name: str, directory: str) -> None:
             print(await commands_per_s(node, row.writers), flush=True)
 
 
+def work(name: str, directory: str) -> None:
+    asyncio.run(take_turns(name, directory))
+
+
 def measure(name: str, builds: dict[str, Path], turns: int, directory: str) -> dict[str, float]:
     """Return each build's mean rate in one run of a row."""
     workers: dict[str, subprocess.Popen[str]] = {}
@@ -111,8 +118,7 @@ def measure(name: str, builds: dict[str, Path], turns: int, directory: str) -> d
         for side, build in builds.items():
             data = tempfile.TemporaryDirectory(prefix="bench-machine-", dir=directory)
             worker = subprocess.Popen(
-                [sys.executable, "-P", "-c", WORKER, build, name, stack.enter_context(data)],
-                env={**os.environ, "PYTHONPATH": str(ROOT)},
+                worker_command(build, "machine_submit", name, stack.enter_context(data)),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
@@ -124,9 +130,7 @@ def measure(name: str, builds: dict[str, Path], turns: int, directory: str) -> d
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
-    builds = {"kvraft": Path(options.build or ROOT)}
-    if options.baseline:
-        builds["baseline"] = Path(options.baseline)
+    builds = builds_of(options)
     samples, rows = {}, []
     for name in ROWS:
         progress(name)

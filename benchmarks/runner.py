@@ -5,6 +5,7 @@ Both servers run on the same disk with the same flags, and are known only by the
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
 import math
@@ -22,6 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from benchmarks.load import KEYS, load_keys
 from jepsen_like.cluster.members import Cluster
+from jepsen_like.cluster.released import ROOT
 
 # 2.3's default; later versions keep ten times as many entries in memory, which would be no fair
 # comparison of memory.
@@ -93,6 +95,24 @@ class Servers(NamedTuple):
             load_keys(cluster.leader().client_url, KEYS)
             time.sleep(SETTLE_S)
             yield cluster
+
+
+def builds_of(options: argparse.Namespace) -> dict[str, Path]:
+    """Return the directories of `--build` and, if it is set, `--baseline`."""
+    builds = {"kvraft": Path(options.build or ROOT)}
+    if options.baseline:
+        builds["baseline"] = Path(options.baseline)
+    return builds
+
+
+def worker_command(build: Path, benchmark: str, *arguments: str) -> list[str]:
+    """Return the command that calls a benchmark's function `work` with this build of kvraft."""
+    # `benchmarks` is imported before the build is on the path, because a checkout has its own.
+    code = (
+        "import sys, benchmarks; sys.path.insert(0, sys.argv[1]);"
+        f" from benchmarks.{benchmark} import work; work(*sys.argv[2:])"
+    )
+    return ["env", f"PYTHONPATH={ROOT}", sys.executable, "-P", "-c", code, str(build), *arguments]
 
 
 def in_rounds(

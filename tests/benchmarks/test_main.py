@@ -37,6 +37,7 @@ SHORT_RUNS = (
     "replacement --megabytes 2 --link 10 --writes 1",
     "writer --bursts 1",
     "machine_snapshot --megabytes 1 --rounds 1",
+    "scheduler --rounds 1 --machines 4 --units 20 --baseline .",
     "machine_submit --rounds 1 --turns 1 --baseline .",
     "overload --seconds 0.1 --only ping --size 100",
     "watchers --watchers 10 --seconds 0.1",

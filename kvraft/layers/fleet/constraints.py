@@ -67,6 +67,7 @@ class Placement:
         self.machine_of: dict[str, str] = {}
         """The machine of each non-global unit."""
         self._machines = machines
+        self._machine_ids = sorted(machines)
         self._followers: dict[str, list[str]] = defaultdict(list)
         self._weights = {
             name: _machine_weight(machine) if weighted else 1.0
@@ -142,22 +143,34 @@ class Placement:
         """
         followers = reachable(unit.name, self.followers_of)
         companions = followers | {unit.name}
-
-        def cost(machine: str) -> tuple[int, int, float, str]:
-            return (
-                sum(
-                    bool(self.rejection_reason(self.units[each], machine, companions))
-                    for each in followers
-                ),
-                len(self._avoids.related(unit.name, self.units_on[machine])),
-                self.load(machine, 1),
-                machine,
+        costs: dict[str, tuple[int, int]] = {}
+        for machine in self._candidates_by_load(unit):
+            if self.rejection_reason(unit, machine):
+                continue
+            excluded = sum(
+                bool(self.rejection_reason(self.units[each], machine, companions))
+                for each in followers
             )
+            avoided = len(self._avoids.related(unit.name, self.units_on[machine]))
+            if not excluded and not avoided:
+                return machine
+            costs[machine] = excluded, avoided
+        return min(costs, key=costs.__getitem__, default="")
 
-        eligible = [
-            machine for machine in self._machines if not self.rejection_reason(unit, machine)
-        ]
-        return min(eligible, key=cost, default="")
+    def _candidates_by_load(self, unit: Unit) -> list[str]:
+        """Return at least the machines that can run a unit, by their load with it, then by ID."""
+        needs, machines = unit.needs, self._machines
+        found = self._machine_ids
+        for peer in needs.peers:
+            if peer not in self.units or not self.units[peer].needs.is_global:
+                place = self.machine_of.get(peer, "")
+                return [place] if place in machines else []
+        # Unsuitable machines tend to stay empty, so every unit would try all of them first.
+        if needs.machine_id:
+            found = [name for name in found if name.startswith(needs.machine_id)]
+        for key, values in needs.metadata.items():
+            found = [name for name in found if machines[name].metadata.get(key) in values]
+        return sorted(found, key=lambda name: self.load(name, 1))
 
     def followers_of(self, unit: str) -> Sequence[str]:
         """Return the units that have to be on the same machine as this one (MachineOf=)."""
