@@ -28,6 +28,7 @@ class RunState(NamedTuple):
     load: str
     active: str
     sub: str
+    start_job: str = ""  # see `UnitState`
 
     @property
     def at_rest(self) -> bool:

@@ -17,6 +17,16 @@ WEIGHTED: Final = "WEIGHTED"
 LEAVING: Final = "LEAVING"
 """The capability of a machine that is stopping its units to leave the fleet."""
 
+QUEUED: Final = "queued"
+"""The start of a unit is waiting for other units."""
+START_FAILURES: Final = {
+    "dependency": "a unit that it requires has failed or is not running",
+    "assert": "an assertion in its unit file failed",
+    "timeout": "it timed out",
+    "canceled": "its start was canceled",
+}
+"""systemd's results of a start that no exit status shows, each with its explanation."""
+
 LAB_URL_MARKER: Final = "/kvraft-lab"
 """Appears in the URL of every fleetd of a `kvraft lab`."""
 LAB_VARIABLE: Final = "KVRAFT_LAB_ROOT"
@@ -134,6 +144,9 @@ class UnitState(NamedTuple):
     active: str
     sub: str
     hash: str
+    # A finished unit is `inactive`, but so is one that has not run. For that one, this is `QUEUED`
+    # or a key of `START_FAILURES`. It is "" otherwise, and from daemons that do not report it.
+    start_job: str = ""
 
 
 class Inventory(NamedTuple):

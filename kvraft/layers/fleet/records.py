@@ -152,6 +152,7 @@ def encode_state(state: UnitState) -> str:
             "subState": state.sub,
             "machineState": machine,
             "unitHash": state.hash,
+            **({"startJob": state.start_job} if state.start_job else {}),
         }
     )
 
@@ -163,9 +164,8 @@ def decode_state(unit: str, text: str) -> UnitState:
     machine_id = text_field(machine, "ID") if isinstance(machine, dict) else ""
     if not machine_id:
         raise InvalidRecord("it has no machine ID")
-    names = ("loadState", "activeState", "subState", "unitHash")
-    load, active, sub, file_hash = (text_field(fields, name) for name in names)
-    return UnitState(unit, machine_id, load, active, sub, file_hash)
+    names = ("loadState", "activeState", "subState", "unitHash", "startJob")
+    return UnitState(unit, machine_id, *(text_field(fields, name) for name in names))
 
 
 def encode_inventory(inventory: Inventory) -> str:

@@ -122,9 +122,15 @@ def _is_starting(fleet: Fleet, unit: Unit) -> bool:
     return state.active == "activating" and state.sub != "auto-restart"
 
 
-def rebalance(fleet: Fleet, max_moves: int, *, weighted: bool = False) -> list[Move]:
-    """Return the moves that balance the load of the machines, in order."""
-    return _Planner(fleet, frozenset(), weighted).balance(max_moves)
+def rebalance(
+    fleet: Fleet, max_moves: int, *, weighted: bool = False, idle: Set[str] = frozenset()
+) -> list[Move]:
+    """Return the moves that balance the load of the machines, in order.
+
+    `idle` units move only as followers, and do not count in whether a move helps. They do count in
+    the choice of its target, because the engine makes that choice.
+    """
+    return _Planner(fleet, frozenset(), weighted).balance(max_moves, idle)
 
 
 class _Planner:
@@ -254,28 +260,32 @@ class _Planner:
                 self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID_LENGTH]} is being drained")
                 return
 
-    def balance(self, max_moves: int) -> list[Move]:
+    def balance(self, max_moves: int, idle: Set[str]) -> list[Move]:
         """Move units from the fullest machine until none can go to an emptier one."""
         groups: dict[str, list[list[str]]] = defaultdict(list)
         for name in reversed(self._units):
             place = self._placement.machine_of.get(name)
-            if place in self._machines and self._is_group_leader(
-                name, group := self._colocated_group(name)
-            ):
+            if name in idle or place not in self._machines:
+                continue
+            if self._is_group_leader(name, group := self._colocated_group(name)):
                 groups[place].append(group)
         for each in groups.values():
             # `pop` takes from the end, so the smallest groups move first.
             each.sort(key=len, reverse=True)
         moves: list[Move] = []
         while groups and len(moves) < max_moves:
-            source = max(groups, key=lambda name: (self._placement.load(name), name))
+            source = max(groups, key=lambda name: (self._busy_load(name, idle), name))
             if not groups[source]:
                 del groups[source]
                 continue
             name, *others = groups[source].pop()
-            if self._move_group([name, *others], self._placement.load(source)):
+            if self._move_group([name, *others], self._busy_load(source, idle), idle):
                 moves.append(Move(name, source, self._placement.machine_of[name]))
         return moves
+
+    def _busy_load(self, machine: str, idle: Set[str]) -> float:
+        """Return the load of a machine without its `idle` units."""
+        return self._placement.load(machine, -len(self._placement.units_on[machine] & idle))
 
     def _is_group_leader(self, name: str, group: list[str]) -> bool:
         """True if all other units of a group follow the named unit when it moves."""
@@ -295,7 +305,9 @@ class _Planner:
 
         return [name, *sorted(reachable(name, neighbours) - {name})]
 
-    def _move_group(self, group: Sequence[str], below: float = float("inf")) -> bool:
+    def _move_group(
+        self, group: Sequence[str], below: float = math.inf, idle: Set[str] = frozenset()
+    ) -> bool:
         """Move units together to another machine whose load stays `below`; True on success."""
         start = self._placement.machine_of[group[0]]
         if not self._units.keys() >= set(group):
@@ -307,7 +319,7 @@ class _Planner:
         waiting = {name: replace(self._units[name], target="") for name in group}
         self._place(waiting)
         place = self._placement.machine_of.get(group[0], start)
-        if not waiting and place != start and self._placement.load(place) < below:
+        if not waiting and place != start and self._busy_load(place, idle) < below:
             return True
         for name in group:
             self._placement.remove(name)

@@ -51,7 +51,7 @@ def build_heartbeats(
     """
     heartbeats = {}
     for name in sorted(states.keys() & agent.loaded.keys()):
-        value = records.encode_state(UnitState(name, machine, *states[name], agent.loaded[name]))
+        value = records.encode_state(_unit_state(name, machine, states[name], agent.loaded[name]))
         heartbeats[keys.state(name, machine)] = Heartbeat(value)
         heartbeats[keys.last_state(name)] = Heartbeat(value, shared=True)
         unit = agent.assigned.get(name)
@@ -61,6 +61,10 @@ def build_heartbeats(
             ):
                 heartbeats[keys.job(name, "job-state")] = Heartbeat(machine, shared=True)
     return heartbeats
+
+
+def _unit_state(name: str, machine: str, state: RunState, file_hash: str) -> UnitState:
+    return UnitState(name, machine, state.load, state.active, state.sub, file_hash, state.start_job)
 
 
 class StateReporter:
@@ -154,7 +158,7 @@ class StateReporter:
             keys.state(name, self._machine)
             for name, state in self.states.items()
             if fleet.states.get((name, self._machine))
-            != UnitState(name, self._machine, *state, self._agent.loaded.get(name, ""))
+            != _unit_state(name, self._machine, state, self._agent.loaded.get(name, ""))
         )
         self._heartbeats.mark_missing(outdated, cache.index)
         unmarked = (

@@ -242,7 +242,11 @@ async def list_units() -> None:
     for directory in (HOST_STATE_DIR, FLEET_STATE_DIR):
         backend = open_backend(directory)
         states = await backend.states(await backend.units())
-        rows += [(name, *state) for name, state in states.items() if state.active != "inactive"]
+        rows += [
+            (name, state.load, state.active, state.sub)
+            for name, state in states.items()
+            if state.active != "inactive"
+        ]
     print_table(rows, 1)
 
 

@@ -112,7 +112,11 @@ def fleet_document(fleet: Fleet) -> str:
             }
             for each in _sorted_values(fleet.machines)
         ],
-        "states": [documents.state_document(state) for state in _matching_states(fleet, {})],
+        "states": [
+            documents.state_document(state)
+            | ({"startJob": state.start_job} if state.start_job else {})
+            for state in _matching_states(fleet, {})
+        ],
         "units": [
             {"hash": unit.file.hash, "once": unit.once, **documents.unit_document(fleet, unit)}
             for unit in _sorted_values(fleet.units)

@@ -268,4 +268,5 @@ def _decode_state(document: Mapping[str, Any]) -> UnitState:
         text_field(document, "systemdActiveState"),
         text_field(document, "systemdSubState"),
         text_field(document, "hash"),
+        text_field(document, "startJob"),
     )

@@ -97,11 +97,22 @@ def is_in_state_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
 
     A machine with outdated content does not count, since it is about to replace it.
     """
+    if word in ("inactive", "dead") and _former_machines(fleet, unit):
+        return False
     words = [
         {state.active, state.sub} if state.hash == unit.file.hash else set()
         for state in states_of(fleet, unit)
     ]
     return all(word in each for each in words or [{"inactive"}])
+
+
+def _former_machines(fleet: Fleet, unit: Unit) -> list[str]:
+    """Return the machines that still report a unit, although it is no longer assigned to them."""
+    if unit.needs.is_global:
+        return []
+    return [
+        machine for name, machine in fleet.states if name == unit.name and machine != unit.target
+    ]
 
 
 # --- polling ----------------------------------------------------------------------------
@@ -231,6 +242,8 @@ def wait_failed(context: Context, name: str, what: str) -> Failure:
         f"{state.machine[:SHORT_ID_LENGTH]} {state.active}" for state in states_of(fleet, unit)
     ]
     now = ", ".join(everywhere) if unit.needs.is_global else describe(fleet, unit)
+    if former := _former_machines(fleet, unit):
+        now = f"it has not stopped yet on {min(former)[:SHORT_ID_LENGTH]}"
     return Failure(f"{name} is {what}: {now}\n", EXIT_NOT_REACHED)
 
 
@@ -248,6 +261,19 @@ class ProgressLine:
         if self._terminal is not None:
             self._terminal.write(_CLEAR_LINE + escape_controls(text))
             self._terminal.flush()
+
+
+class Warnings:
+    """Prints each warning once, however many polls find its cause."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._printed: set[str] = set()
+
+    def warn(self, line: str) -> None:
+        if line not in self._printed:
+            self._printed.add(line)
+            self._context.warn(line)
 
 
 def warn_of_unplaceable(context: Context, units: Collection[str]) -> None:

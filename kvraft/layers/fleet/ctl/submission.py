@@ -10,7 +10,7 @@ The caller creates what `new_files` returns. Invariant: errors are found before 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 # A larger unit file is rejected. The limit is generous: real unit files have a few KB.
 MAX_BYTES: Final = 1 << 20
 _MAX_SHOWN_CHARS: Final = 80  # characters of a bad line
+
+UNCHANGED: Final = "Found same Unit({}) in Registry, nothing to do"
 
 _TRAILING_SPACE: Final = re.compile(r"[ \t\r]+$", re.MULTILINE)
 
@@ -115,14 +117,7 @@ def new_files(
     Prints what is left alone. Raises SubmissionRejected, UnitNameError, or DriverError.
     """
     given = {names.complete(argument): argument for argument in arguments}
-    for name in given:
-        names.check(name)
-    templates = (names.split(name).template for name in given)
-    queried = list(dict.fromkeys([*given, *filter(None, templates)]))
-    try:
-        fleet = context.driver.fleet("units", "states", names=queried)
-    except DriverError as error:
-        raise DriverError(f"error retrieving Unit({queried[0]}) from Registry: {error}") from None
+    fleet = read_with_templates(context, given)
     submission = Submission(fleet, desired, replace=replace)
     files = {name: submission.choose(argument) for name, argument in given.items()}
     for line in submission.warnings:
@@ -130,6 +125,18 @@ def new_files(
     for line in submission.notes:
         context.echo(line)
     return {name: file for name, file in files.items() if file is not None}
+
+
+def read_with_templates(context: Context, units: Collection[str]) -> Fleet:
+    """Read the named units and their templates. Raises UnitNameError, or DriverError."""
+    for name in units:
+        names.check(name)
+    templates = (names.split(name).template for name in units)
+    queried = list(dict.fromkeys([*units, *filter(None, templates)]))
+    try:
+        return context.driver.fleet("units", "states", names=queried)
+    except DriverError as error:
+        raise DriverError(f"error retrieving Unit({queried[0]}) from Registry: {error}") from None
 
 
 class Submission:
@@ -155,6 +162,25 @@ class Submission:
         file = self._find_new_file(name, path)
         self._validate(name, file)
         return file
+
+    def choose_for_roll(self, argument: str) -> UnitFile:
+        """Return the content that a unit has after a rolling update. Raises SubmissionRejected.
+
+        Unlike in `choose`, a new instance takes the local template before the submitted one.
+        """
+        path, name = path_of(argument), names.complete(argument)
+        stored = self._fleet.units.get(names.split(name).template)
+        if stored and template_path(path) and not self._read_local_file(path, name, "file"):
+            local = self._read_local_file(template_path(path), name, "template")
+            if local and local.hash != stored.file.hash:
+                self._validate(name, local)
+                self.warnings.append(
+                    f"the submitted template {stored.name} keeps its old content, which start uses "
+                    f"for new instances; to update it: "
+                    f"fleetctl submit --replace {template_path(path)}"
+                )
+                return local
+        return self.choose(argument) or self._fleet.units[name].file
 
     def _find_new_file(self, name: str, path: str) -> UnitFile:
         """Find the file, or the template, of a unit that the fleet does not have."""
@@ -194,7 +220,7 @@ class Submission:
         if file is None:
             raise SubmissionRejected(f"unable to find Unit({name}) on filesystem")
         if file.hash == unit.file.hash:
-            self.notes.append(f"Found same Unit({name}) in Registry, nothing to do")
+            self.notes.append(UNCHANGED.format(name))
             return None
         state = self._fleet.current_state(unit) or unit.desired
         if state not in _REPLACEABLE[self._desired]:

@@ -250,7 +250,9 @@ COMMANDS: Final[tuple[Command, ...]] = (
             Flag(("undo",), BOOL, "allow scheduling to the machine again"),
             Flag(("timeout",), SECONDS, "fail if no unit has moved for this long", "2m"),
         ),
-        "Units move one at a time; global units stay. The exit status is 1 if a unit cannot move.",
+        "Units move one at a time; global units stay. The command returns once the units have\n"
+        "stopped on the machine. The exit status is 1 if a unit cannot move, or does not stop in\n"
+        "time. A unit that fails on its new machine does not stop the drain.",
         ("drain 0682a8f2", "drain --undo 0682a8f2"),
         ours=True,
     ),
@@ -263,7 +265,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
             Flag(("max",), INT, "maximum number of units to move", "5"),
             _WAIT,
         ),
-        description="The command exits with status 1 at the first unit that does not stay active.",
+        description="Only running units count and move, each with its sidekicks. The command\n"
+        "exits with status 1 at the first unit that does not stay active.",
         examples=("rebalance --dry-run", "rebalance --max=1"),
         ours=True,
     ),
@@ -277,7 +280,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "seconds\n"
         "before the next unit is replaced. At the first failure the command exits with status 1,\n"
         "and leaves the remaining units unchanged. Launched units that already have the new\n"
-        "content must stay active too, so a failed update is safe to repeat.",
+        "content must stay active too, so a failed update is safe to repeat.\n"
+        "A global unit is replaced on all machines at once. A submitted template is not updated.",
         ("roll web@{1..3}.service",),
         ours=True,
     ),
@@ -292,9 +296,11 @@ COMMANDS: Final[tuple[Command, ...]] = (
             Flag(("lines", "n"), INT, "number of log lines to show", "10"),
             _SSH_PORT,
         ),
-        "The exit status is that of the unit's main process. After a timeout or an interrupt, the\n"
-        "unit keeps running. Once this command has ended, the unit does not start again when it\n"
-        "moves to another machine. To repeat it, use restart.",
+        "The exit status is that of the unit's main process. It is 1 instead of 0 if a required\n"
+        "unit or an assertion has failed, or if the unit has exceeded its own time limit.\n"
+        "After --timeout or an interrupt, the unit keeps running, unless --rm destroys it.\n"
+        "If the unit moves to another machine while this command waits, it starts again there.\n"
+        "After this command has ended, a move does not start it. To repeat it, use restart.",
         ("run --rm backup.service",),
         ours=True,
     ),

@@ -22,6 +22,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from kvraft.layers.fleet import unit_file
 from kvraft.layers.fleet.backend import BAD_UNIT_STATE, NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.model import QUEUED
 from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, status_text
 from kvraft.layers.fleet.process.journal import (
     FOLLOW_INTERVAL_S,
@@ -29,7 +30,7 @@ from kvraft.layers.fleet.process.journal import (
     Journal,
     JournalReader,
 )
-from kvraft.layers.fleet.process.lifecycle import AT_REST
+from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.service import this_host
 from kvraft.layers.fleet.process.unit_directory import (
@@ -256,10 +257,22 @@ class ProcessBackend:
         if not unit.is_loaded() and not unit.has_runner():
             return NOT_FOUND
         self._ensure_runner(unit)
-        state = unit.status().state
+        status = unit.status()
+        state = status.state
         if state in AT_REST and not unit.can_run():
             return BAD_UNIT_STATE
-        return RunState("loaded", lifecycle.ACTIVE_STATE[state], status_text.sub_state(state))
+        active = lifecycle.ACTIVE_STATE[state]
+        return RunState("loaded", active, status_text.sub_state(state), _start_job(status))
+
+
+def _start_job(status: Status) -> str:
+    """Return why an inactive unit has not run; see `UnitState`."""
+    if status.state is State.WAITING:
+        return QUEUED
+    if status.result in (Result.DEPENDENCY, Result.ASSERT):
+        return str(status.result)
+    was_canceled = status.result is Result.SUCCESS and status.asked and status.main is None
+    return "canceled" if status.state is State.DEAD and was_canceled else ""
 
 
 def _content_hash(text: str) -> str:

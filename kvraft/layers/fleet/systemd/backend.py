@@ -21,6 +21,7 @@ from typing import Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.model import QUEUED, START_FAILURES
 from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.program.logs import logger
@@ -102,7 +103,10 @@ class SystemdBackend:
 
     def __init__(self, directory: str, user: bool = False) -> None:
         self._files = UnitFileDirectory(directory)
-        self._manager = Manager(user)
+        self._manager = Manager(user, self._record_job_result)
+        # systemd keeps no trace of a start that an assertion or a dependency has prevented.
+        self._start_jobs: dict[str, str] = {}  # unit -> job
+        self._failed_jobs: dict[str, tuple[str, str]] = {}  # unit -> job and result
         self._user = user
         self._change_lock = asyncio.Lock()  # held while the loaded units change
         self._stopping: set[str] = set()  # unloaded, and not yet stopped
@@ -148,9 +152,15 @@ class SystemdBackend:
         await self._manager.call("Reload")
 
     async def start(self, name: str) -> None:
-        await self._manager.call("StartUnit", "ss", name, _JOB_MODE_REPLACE)
+        # The job's result may be handled before the response that names the job.
+        self._start_jobs[name] = ""
+        [self._start_jobs[name]] = await self._manager.call(
+            "StartUnit", "ss", name, _JOB_MODE_REPLACE
+        )
 
     async def stop(self, name: str) -> None:
+        self._start_jobs.pop(name, None)
+        self._failed_jobs.pop(name, None)
         await self._call_if_known("StopUnit", "ss", name, _JOB_MODE_REPLACE)
 
     async def states(self, names: Iterable[str]) -> dict[str, RunState]:
@@ -158,7 +168,23 @@ class SystemdBackend:
         # Leave out templates and invalid names, because a single one can fail the whole call.
         valid = [name for name in defaults if _is_runnable_name(name)]
         [units] = await self._manager.call("ListUnitsByNames", "as", valid)
-        return defaults | {unit[0]: RunState(*unit[2:5]) for unit in units}
+        return defaults | {
+            name: self._with_start_job(name, RunState(load, active, sub), job_type)
+            for name, _, load, active, sub, _, _, _, job_type, _ in units
+        }
+
+    def _with_start_job(self, name: str, state: RunState, pending_job_type: str) -> RunState:
+        """Add the reason why an inactive unit has not run; see `UnitState`."""
+        if (state.load, state.active) != ("loaded", "inactive"):
+            return state
+        if pending_job_type == "start":
+            return state._replace(start_job=QUEUED)
+        job, result = self._failed_jobs.get(name, ("", ""))
+        return state._replace(start_job=result if job == self._start_jobs.get(name) else "")
+
+    def _record_job_result(self, job: str, name: str, result: str) -> None:
+        if result in START_FAILURES and self._start_jobs.get(name) in ("", job):
+            self._failed_jobs[name] = job, result
 
     async def unchanged_for_s(self, name: str) -> float:
         return time.monotonic() - await last_change_s(name, self._user)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ CONNECT_TIMEOUT_S: Final = 10.0  # a healthy bus responds within milliseconds
 CALL_TIMEOUT_S: Final = 90.0
 _SERVICE: Final = "org.freedesktop.systemd1"
 _OBJECT: Final = "/org/freedesktop/systemd1"
+_JOB_REMOVED: Final = "JobRemoved"
 _SYSTEM_BUS: Final = "unix:path=/run/dbus/system_bus_socket"
 _NOT_PERMITTED: Final = frozenset(
     (
@@ -42,13 +43,17 @@ class SystemdError(BackendError):
 class Manager:
     """The manager of the whole machine, or with `user` that of the user of this process.
 
+    `on_job_removed` receives the object path, the unit and the result of each job that has ended.
     Raises ImportError where dbus-fast is not installed.
     """
 
-    def __init__(self, user: bool) -> None:
+    def __init__(
+        self, user: bool, on_job_removed: Callable[[str, str, str], None] = lambda *_: None
+    ) -> None:
         import_module("dbus_fast.aio")
         self._dbus_fast: Any = import_module("dbus_fast")
         self._user = user
+        self._on_job_removed = on_job_removed
         self._connect_lock = asyncio.Lock()
         self._bus: Any = None
         self._disconnect_task: asyncio.Task[None] | None = None
@@ -94,10 +99,31 @@ class Manager:
         address = bus_address(self._user, os.environ)
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                return await self._dbus_fast.aio.MessageBus(bus_address=address).connect()
+                bus = await self._dbus_fast.aio.MessageBus(bus_address=address).connect()
+                await self._listen_for_jobs(bus)
+                return bus
         except (OSError, EOFError, self._dbus_fast.DBusFastError) as error:
             reason = str(error) or "no response"
             raise SystemdError(f"cannot reach systemd at {address}: {reason}") from error
+
+    async def _listen_for_jobs(self, bus: Any) -> None:
+        """systemd announces the jobs of this connection even without its method Subscribe."""
+        bus.add_message_handler(self._on_message)
+        await bus.send(
+            self._dbus_fast.Message(
+                destination="org.freedesktop.DBus",
+                path="/org/freedesktop/DBus",
+                interface="org.freedesktop.DBus",
+                member="AddMatch",
+                signature="s",
+                body=[f"type='signal',sender='{_SERVICE}',member='{_JOB_REMOVED}'"],
+            )
+        )
+
+    def _on_message(self, message: Any) -> None:
+        # Any user can address a signal to this connection, but only systemd's broadcasts match.
+        if message.member == _JOB_REMOVED and not message.destination:
+            self._on_job_removed(*message.body[1:])
 
 
 async def _wait_for_disconnect(bus: Any) -> None:

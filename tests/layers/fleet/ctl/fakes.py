@@ -42,6 +42,7 @@ class FakeFleet:
         self.statuses = {}
         self.now_s = 0.0
         self._due_s = {}
+        self._actions = {}
 
     def all(self):
         return Fleet(self.units.copy(), self.machines.copy(), self.states.copy(), self.leader)
@@ -51,6 +52,10 @@ class FakeFleet:
         file = parse(f"[Service]\nExecStart=/bin/true\n[X-Fleet]\n{text}")
         self.create(name, file, DesiredState.LAUNCHED)
         self.sleep(2 * REPORT_S)
+
+    def later(self, seconds, action):
+        """Call a function while a command waits, as another client would."""
+        self._actions[self.now_s + seconds] = action
 
     # --- as a driver --------------------------------------------------------------------
 
@@ -120,6 +125,8 @@ class FakeFleet:
         end_s = self.now_s + seconds
         while self.now_s < end_s:
             self.now_s = min(self.now_s + STEP_S, end_s)
+            for due_s in [each for each in self._actions if each <= self.now_s]:
+                self._actions.pop(due_s)()
             self._place()
             self._run()
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import signal
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
@@ -15,6 +16,7 @@ from kvraft.layers.fleet.ctl.polling import (
     Poller,
     ProgressLine,
     ProgressReports,
+    Warnings,
     is_in_state_everywhere,
     on_driver_error,
     placed_copies,
@@ -24,9 +26,16 @@ from kvraft.layers.fleet.ctl.polling import (
     wait_failed,
     wait_for_state,
 )
-from kvraft.layers.fleet.ctl.submission import new_files
+from kvraft.layers.fleet.ctl.submission import UNCHANGED, Submission, new_files, read_with_templates
 from kvraft.layers.fleet.ctl.unit_output import SIGNAL_EXIT_BASE, OutputReader
-from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
+from kvraft.layers.fleet.model import (
+    QUEUED,
+    SHORT_ID_LENGTH,
+    START_FAILURES,
+    DesiredState,
+    Fleet,
+    Unit,
+)
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
@@ -52,6 +61,8 @@ _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
 _MAIN_EXIT: Final = re.compile(
     r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)"
 )
+_RESULT: Final = re.compile(r"^ *Active: .*\(Result: ([\w-]+)\)", re.MULTILINE)
+_STOP_COMMAND: Final = re.compile(r"^ *Process: [0-9]+ ExecStop=", re.MULTILINE)
 
 
 def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -83,16 +94,56 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Replace the content of units one at a time, as long as each stays active."""
     if not arguments:
         raise Failure("Specify the units to replace\n", OWN_USAGE)
-    for argument in arguments:
-        name = names.complete(argument)
-        if (file := _new_content(context, argument, replace=True)) is None:
-            _require_steady(context, flags, name)
+    rolled: dict[str, UnitFile] = {}
+    for name, file in _read_contents(context, arguments).items():
+        rolled[name] = file
+        before = read_fleet(context, "units", only=[name]).units.get(name)
+        if before is not None and before.file.hash == file.hash:
+            context.echo(UNCHANGED.format(name))
+            with _expecting_contents(context, rolled):
+                _require_steady(context, flags, name)
             continue
+        if before is not None and before.needs.is_global:
+            context.warn(f"{name} is a global unit, so it is replaced on all machines at once")
         with on_driver_error(f"Error changing {name}"):
             context.driver.create(name, file, DesiredState.LAUNCHED)
-        wait_until_steady(context, flags, name, flags.seconds("wait"))
+        with _expecting_contents(context, rolled):
+            wait_until_steady(context, flags, name, flags.seconds("wait"))
         context.echo(f"{name} is active with the new content")
     return SUCCESS
+
+
+def _read_contents(context: Context, arguments: Sequence[str]) -> dict[str, UnitFile]:
+    """Return the new content of each unit, so that a bad argument changes none. Raises Failure."""
+    contents, warnings = {}, Warnings(context)
+    for argument in arguments:
+        name = names.complete(argument)
+        with _on_submission_error(name):
+            fleet = read_with_templates(context, [name])
+            submission = Submission(fleet, DesiredState.LAUNCHED, replace=True)
+            contents[name] = submission.choose_for_roll(argument)
+        for line in submission.warnings:
+            warnings.warn(line)
+    return contents
+
+
+@contextmanager
+def _expecting_contents(context: Context, contents: Mapping[str, UnitFile]) -> Iterator[None]:
+    """Raise Failure if a unit has another content after the block, even if the block has failed."""
+    failure = None
+    try:
+        yield
+    except Failure as error:
+        failure = error
+    units = read_fleet(context).units
+    for name, file in contents.items():
+        if name in units and units[name].file.hash != file.hash:
+            text = (
+                f"another client has replaced {name} during this update; see: fleetctl cat {name}"
+            )
+            raise Failure(f"{text}\n", EXIT_NOT_REACHED)
+    if failure is not None:
+        raise failure
 
 
 def _require_steady(context: Context, flags: Flags, name: str) -> None:
@@ -106,11 +157,10 @@ def _require_steady(context: Context, flags: Flags, name: str) -> None:
     wait_until_steady(context, flags, name, flags.seconds("wait"))
 
 
-def _new_content(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
-    """Return the new content of a unit; None to keep the current one. Raises Failure."""
-    name = names.complete(argument)
+@contextmanager
+def _on_submission_error(name: str) -> Iterator[None]:
     try:
-        return new_files(context, [argument], DesiredState.LAUNCHED, replace=replace).get(name)
+        yield
     except (CallerError, DriverError) as error:
         raise Failure(f"{name}: {error}\n", BAD_ARGUMENTS) from None
 
@@ -157,7 +207,8 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             f"{name} is already {before.desired}; first run: fleetctl destroy {name}\n",
             BAD_ARGUMENTS,
         )
-    file = _new_content(context, arguments[0], replace=False)
+    with _on_submission_error(name):
+        file = new_files(context, arguments, DesiredState.LAUNCHED, replace=False).get(name)
     if requirements.read(file or require_unit(fleet, name).file).is_global:
         raise Failure(
             f"{name} would run on every machine; remove Global= to run it as a job\n", BAD_ARGUMENTS
@@ -172,11 +223,14 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         else:
             context.driver.create(name, file, DesiredState.LAUNCHED)
     try:
-        _wait_until_ended(context, name, flags.seconds("timeout"))
-        fleet = read_fleet(context)
+        fleet = _wait_until_ended(context, name, flags.seconds("timeout"))
         unit = require_unit(fleet, name)
         reader = OutputReader(context, flags)
-        code = _exit_status(fleet, name, reader.status_text(fleet, unit))
+        status = reader.status_text(fleet, unit)
+        code = _exit_status(fleet, name, status)
+        if code == SUCCESS and (reason := _failure_reason(fleet, unit, status)):
+            context.warn(f"{name} has failed: {reason}")
+            code = EXIT_NOT_REACHED
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
@@ -198,39 +252,75 @@ def _prevent_rerun(context: Context, name: str) -> None:
         )
 
 
-def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
-    """Wait until a unit has run to its end. Raises Failure."""
-    progress, reports = ProgressLine(context), ProgressReports(context)
-    launched_s = None
-    has_run = False
+def _wait_until_ended(context: Context, name: str, timeout_s: float) -> Fleet:
+    """Wait until a unit has run to its end; return the whole fleet. Raises Failure."""
+    progress, reports, warnings = ProgressLine(context), ProgressReports(context), Warnings(context)
+    phase, since_s, has_run = None, 0.0, False
     for fleet in Poller(context, timeout_s).poll("units", "states", "machines", only=[name]):
-        unit = require_unit(fleet, name)
-        if fleet.current_state(unit) is not DesiredState.LAUNCHED:
+        unit, now_s = require_unit(fleet, name), context.now_s()
+        reached = fleet.current_state(unit)
+        if phase != (unit.target, unit.desired, reached):
+            # A job that is moved or restarted begins again.
+            phase, since_s, has_run = (unit.target, unit.desired, reached), now_s, False
+        is_reported = now_s >= since_s + STATE_REPORT_DELAY_S
+        if reached is not DesiredState.LAUNCHED or unit.desired is not DesiredState.LAUNCHED:
             progress.show("")
+            if unit.desired is not DesiredState.LAUNCHED:
+                warnings.warn(
+                    f"another client has stopped {name}; waiting until it is started again"
+                )
+                continue
             reports.report(fleet, [name])
+            if reached is DesiredState.LOADED and is_reported and unit.bound_to():
+                warnings.warn(
+                    f"waiting for {name} to start; check that {unit.target[:SHORT_ID_LENGTH]} has "
+                    f"the units that it requires: {', '.join(sorted(unit.bound_to()))}"
+                )
             continue
-        now_s = context.now_s()
-        launched_s = now_s if launched_s is None else launched_s
         state = fleet.states[name, unit.target]
         progress.show(f"{name} is {state.active} {state.sub}")
-        over = state.active in ("inactive", "failed") or state.sub == "exited"
         has_run = has_run or state.active != "inactive"
         if not has_run and _is_queued(context, unit):
-            launched_s = now_s
-        elif over and (has_run or now_s >= launched_s + STATE_REPORT_DELAY_S):
-            progress.show("")
-            return
+            since_s = now_s
+        elif _has_ended(fleet, name) and (has_run or is_reported):
+            # Only the whole fleet has `start_job`, and it is too large to read at every poll.
+            if _has_ended(whole := read_fleet(context), name):
+                progress.show("")
+                return whole
+            since_s, has_run = now_s, False
     progress.show("")
     raise wait_failed(context, name, f"not finished after {timeout_s:g} s")
 
 
+def _has_ended(fleet: Fleet, name: str) -> bool:
+    unit = require_unit(fleet, name)
+    if fleet.current_state(unit) is not DesiredState.LAUNCHED:
+        return False
+    state = fleet.states[name, unit.target]
+    is_over = state.active in ("inactive", "failed") or state.sub == "exited"
+    return is_over and state.start_job != QUEUED
+
+
 def _is_queued(context: Context, unit: Unit) -> bool:
-    """True while a unit of the fleet that is ordered before this one is starting."""
+    """True while a unit of the fleet that is ordered before this one is starting.
+
+    This covers the daemons that do not report `start_job`.
+    """
     if not (earlier := unit.ordered_after()):
         return False
     states = read_fleet(context, "states", only=earlier).states
     found = (states.get((name, unit.target)) for name in earlier)
     return any(state is not None and state.active == "activating" for state in found)
+
+
+def _failure_reason(fleet: Fleet, unit: Unit, status: str) -> str:
+    """Return why a job did not run to its end, whatever its exit status; "" if it did."""
+    result = found[1] if (found := _RESULT.search(status)) else ""
+    # ExecStop= runs only after a complete start. Unless the run has a time limit, a timeout then
+    # concerns the stop, and not the job.
+    if _STOP_COMMAND.search(status) and not unit.file.values("Service", "RuntimeMaxSec"):
+        result = ""
+    return START_FAILURES.get(fleet.states[unit.name, unit.target].start_job or result, "")
 
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:

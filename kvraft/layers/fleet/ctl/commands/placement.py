@@ -6,7 +6,8 @@ Reasons and moves are the engine's: the same code runs here, on the same state.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet import constraints, scheduler
 from kvraft.layers.fleet.ctl import ssh
@@ -16,17 +17,28 @@ from kvraft.layers.fleet.ctl.polling import (
     EXIT_NOT_REACHED,
     Poller,
     ProgressLine,
+    Warnings,
     on_driver_error,
     read_fleet,
     require_unit,
     single_unit,
 )
-from kvraft.layers.fleet.model import SHORT_ID_LENGTH, WEIGHTED, DesiredState, Fleet, Machine, Unit
+from kvraft.layers.fleet.model import (
+    SHORT_ID_LENGTH,
+    WEIGHTED,
+    DesiredState,
+    Fleet,
+    Machine,
+    Unit,
+    UnitState,
+)
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
     from kvraft.lib.cli.flags import Flags
+
+_SKIPPED: Final = "{} skipped: it is not running, and a move would start it"
 
 
 # --- why --------------------------------------------------------------------------------
@@ -103,11 +115,12 @@ def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int:
     """Wait until the machine is drained; each unit that leaves restarts the timeout."""
-    progress = ProgressLine(context)
+    progress, warnings = ProgressLine(context), Warnings(context)
     left: set[str] = set()
+    moved: list[tuple[str, str]] = []  # unit and its new machine
     for fleet in poller.poll():
         progress.show("")
-        here = {unit.name for unit in fleet.units.values() if unit.target == machine.id}
+        here = _remaining_units(fleet, machine.id)
         for name in sorted(left - here):
             unit = fleet.units.get(name)
             if unit and not unit.target and unit.desired is not DesiredState.INACTIVE:
@@ -117,6 +130,11 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
             poller.restart_timeout()
             if unit and unit.target:
                 context.echo(f"{name} is on {machine_label(unit.target, fleet.machines)}")
+                moved.append((name, unit.target))
+        for state in filter(None, map(fleet.states.get, moved)):
+            if _has_failed(state):
+                where = state.machine[:SHORT_ID_LENGTH]
+                warnings.warn(f"{state.unit} has failed on {where}; the drain continues")
         left |= here
         if not left:
             context.echo(
@@ -129,13 +147,29 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
     raise Failure(_format_stuck_units(fleet, machine.id, sorted(left)), EXIT_NOT_REACHED)
 
 
+def _remaining_units(fleet: Fleet, machine: str) -> set[str]:
+    """Return the non-global units that are assigned to a machine, or have not stopped there."""
+    units = fleet.units.values()
+    reported = {name for name, place in fleet.states if place == machine}
+    reported -= {unit.name for unit in units if unit.needs.is_global}
+    return reported | {unit.name for unit in units if unit.target == machine}
+
+
+def _has_failed(state: UnitState) -> bool:
+    return state.active == "failed" or state.sub == "auto-restart"
+
+
 def _format_stuck_units(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
     """List the units left on a machine, with the reasons why other machines reject them."""
     lines = [
         f"{machine[:SHORT_ID_LENGTH]} still has units, and accepts no new units until drain --undo:"
     ]
     for name in left:
-        rejections = constraints.rejection_reasons(fleet, fleet.units[name])
+        unit = fleet.units.get(name)
+        if unit is None or (unit.target != machine and (name, machine) in fleet.states):
+            lines.append(f"  {name}: it has not stopped yet")
+            continue
+        rejections = constraints.rejection_reasons(fleet, unit)
         others = [f"{each[:SHORT_ID_LENGTH]} {reason}" for each, reason in rejections.items()]
         lines.append(f"  {name}: {'; '.join(others) or 'no engine has moved it yet'}")
     return "\n".join(lines) + "\n"
@@ -144,20 +178,31 @@ def _format_stuck_units(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
 # --- rebalance --------------------------------------------------------------------------
 
 
-def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
+def rebalance(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Move units from the machines with the most to those with the fewest, one by one."""
+    if arguments:
+        raise Failure(
+            "rebalance takes no arguments; to preview its moves, use --dry-run\n", OWN_USAGE
+        )
     fleet = read_fleet(context)
     leader = fleet.machines.get(fleet.leader)
     weighted = leader is not None and leader.capabilities.get(WEIGHTED, False)
-    moves = scheduler.rebalance(fleet, flags.number("max"), weighted=weighted)
-    if not moves:
+    plan = partial(scheduler.rebalance, weighted=weighted)
+    idle = _idle_units(fleet)
+    # These lines explain why the machines keep unequal numbers of units.
+    skipped = [move.unit for move in plan(fleet, flags.number("max")) if move.unit in idle]
+    for name in skipped:
+        context.echo(_SKIPPED.format(name))
+    moves = plan(fleet, flags.number("max"), idle=idle)
+    if not moves and not skipped:
         context.echo("nothing to move")
-    for move in moves:
+    while moves:
+        move = moves.pop(0)
         where = f"{move.source[:SHORT_ID_LENGTH]} to {move.target[:SHORT_ID_LENGTH]}"
-        state = fleet.states.get((move.unit, move.source))
-        is_launched = fleet.units[move.unit].desired is DesiredState.LAUNCHED
-        if state is None or state.active != "active" or state.sub == "exited" or not is_launched:
-            context.echo(f"{move.unit} skipped: it is not running, and a move would start it")
+        if not _is_running(fleet, move.unit, move.source):
+            context.echo(_SKIPPED.format(move.unit))
+            # The later targets depended on this move.
+            moves = plan(fleet, len(moves) + 1, idle=_idle_units(fleet))
             continue
         if failed := _failed_sibling(fleet, move):
             raise Failure(
@@ -168,7 +213,26 @@ def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
         context.echo(f"{move.unit} from {where}")
         if not flags.boolean("dry-run"):
             _move_unit(context, flags, move.unit)
+            fleet = read_fleet(context)
+            if (place := require_unit(fleet, move.unit).target) != move.target:
+                context.warn(
+                    f"the engine has placed {move.unit} on {place[:SHORT_ID_LENGTH]} instead"
+                )
+                moves = plan(fleet, len(moves), idle=_idle_units(fleet))
     return SUCCESS
+
+
+def _is_running(fleet: Fleet, name: str, machine: str) -> bool:
+    unit, state = fleet.units.get(name), fleet.states.get((name, machine))
+    if unit is None or state is None or unit.desired is not DesiredState.LAUNCHED:
+        return False
+    return state.active == "active" and state.sub != "exited"
+
+
+def _idle_units(fleet: Fleet) -> set[str]:
+    """Return the assigned units that are not running."""
+    assigned = (unit for unit in fleet.units.values() if unit.target)
+    return {unit.name for unit in assigned if not _is_running(fleet, unit.name, unit.target)}
 
 
 def _failed_sibling(fleet: Fleet, move: scheduler.Move) -> str:
@@ -177,7 +241,7 @@ def _failed_sibling(fleet: Fleet, move: scheduler.Move) -> str:
     for (name, machine), state in sorted(fleet.states.items()):
         unit = fleet.units.get(name)
         if unit is not None and unit.desired is DesiredState.LAUNCHED and machine == move.target:
-            if state.hash == content and (state.active == "failed" or state.sub == "auto-restart"):
+            if state.hash == content and _has_failed(state):
                 return name
     return ""
 

@@ -3,8 +3,9 @@
 import pytest
 
 from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus
-from kvraft.layers.fleet.model import DesiredState, Machine
+from kvraft.layers.fleet.model import DesiredState, Fleet, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
+from tests.layers.fleet.fleets import NOTHING
 
 
 @pytest.fixture
@@ -222,3 +223,67 @@ def test_run_warns_if_the_daemon_cannot_prevent_a_rerun(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
     result = fleetctl(fleet, "run", "--timeout=1s", "job")
     assert "job.service runs again if it moves to another machine (Error 404)" in result.err
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("option", "status", "code"),
+    [
+        ("", "Active: inactive (dead) (Result: dependency)", 1),
+        ("", "Active: inactive (dead)\n\nJan 01 host job[7]: Active: (Result: timeout)", 0),
+        ("", "Active: failed (Result: timeout)\n Main PID: 7 (code=killed, signal=TERM)", 143),
+        ("RuntimeMaxSec=1", "Active: failed (Result: timeout)\n Process: 8 ExecStop=/bin/x", 1),
+    ],
+)
+def test_run_reads_the_result_from_the_status(fleet, files, option, status, code):
+    (files / "job.service").write_text(f"[Service]\nExecStart=/bin/job\n{option}\n")
+    fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
+    fleet.statuses["job.service"] = UnitStatus(status, 3)
+    assert fleetctl(fleet, "run", "job").code == code
+
+
+@pytest.mark.ci
+def test_run_says_once_that_its_job_was_stopped(fleet, files):
+    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
+    fleet.later(3, lambda: fleet.set_desired_state("job.service", DesiredState.LOADED))
+    warning, failure = fleetctl(fleet, "run", "--timeout=9s", "job").err.splitlines()
+    assert warning.startswith("another client has stopped job.service; waiting")
+    assert "not finished" in failure
+
+
+@pytest.mark.ci
+def test_run_names_the_required_units_of_a_job_that_does_not_start(fleet, files, monkeypatch):
+    (files / "job.service").write_text("[Unit]\nRequires=db.service\n")
+    monkeypatch.setattr(Fleet, "current_state", lambda *_: DesiredState.LOADED)
+    warning, _ = fleetctl(fleet, "run", "--timeout=9s", "job").err.splitlines()
+    assert warning.endswith("aaaaaaaa has the units that it requires: db.service")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("after_s", [0.1, 4, 9])
+def test_roll_fails_if_another_client_replaces_one_of_its_units(fleet, files, after_s):
+    (files / "web@.service").write_text("[Service]\nExecStart=/bin/new\n")
+    fleet.later(after_s, lambda: fleet.create("web@1.service", NOTHING, DesiredState.LAUNCHED))
+    result = fleetctl(fleet, "roll", "web@1", "web@2")
+    assert result.code == 1
+    assert result.err.startswith("another client has replaced web@1.service")
+
+
+@pytest.mark.ci
+def test_roll_warns_of_a_global_unit(fleet, files):
+    fleet.run("log.service", "Global=true\n")
+    (files / "log.service").write_text("[Service]\nExecStart=/bin/new\n[X-Fleet]\nGlobal=true\n")
+    result = fleetctl(fleet, "roll", "log")
+    assert (result.code, "on all machines at once" in result.err) == (0, True)
+
+
+@pytest.mark.ci
+def test_only_roll_prefers_the_local_template(fleet, files):
+    fleet.create("web@.service", NOTHING, DesiredState.INACTIVE)
+    assert fleetctl(fleet, "roll", "web@1").err == ""
+    (files / "web@.service").write_text("[Service]\nExecStart=/bin/new\n")
+    (files / "web@5.service").write_text("[Service]\nExecStart=/bin/own\n")
+    fleetctl(fleet, "start", "--replace", "web@2")
+    assert fleetctl(fleet, "roll", "web@3", "web@4", "web@5").err.count("\n") == 1
+    programs = [unit.file.text.split("/")[-1].strip() for unit in fleet.units.values()]
+    assert programs == ["true", "true", "true", "new", "new", "own"]

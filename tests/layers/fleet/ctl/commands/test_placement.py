@@ -6,6 +6,7 @@ import pytest
 
 from kvraft.layers.fleet.model import WEIGHTED, DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
+from tests.layers.fleet.fleets import NOTHING
 
 A, B, C = "aaaaaaaa11", "bbbbbbbb22", "cccccccc33"
 
@@ -156,3 +157,47 @@ def test_repeated_rebalance_moves_no_more_units_to_a_machine_where_they_fail(fle
     again = fleetctl(fleet, "rebalance")
     assert (again.code, f"{first} has failed there" in again.err) == (1, True)
     assert [unit.name for unit in fleet.units.values() if unit.target == B] == [first]
+
+
+def crowd_first_machine(fleet, stopped, servers):
+    others = {name: fleet.machines.pop(name) for name in (B, C)}
+    for number in range(stopped):
+        fleet.create(f"job@{number}.service", NOTHING, DesiredState.LOADED)
+    for number in range(servers):
+        fleet.run(f"web@{number}.service")
+    fleet.machines |= others
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("stopped", "servers"), [(1, 3), (5, 3), (3, 1)])
+def test_rebalance_spreads_only_running_units(fleet, stopped, servers):
+    crowd_first_machine(fleet, stopped, servers)
+    preview = fleetctl(fleet, "rebalance", "--dry-run")
+    assert fleetctl(fleet, "rebalance") == preview
+    moved = [unit for unit in fleet.units.values() if unit.target != A]
+    assert [unit.target for unit in moved] == [B, C][: servers - 1]
+    assert [line for line in preview.out.splitlines() if "skipped" not in line] == [
+        f"{unit.name} from aaaaaaaa to {unit.target[:8]}" for unit in moved
+    ]
+
+
+@pytest.mark.ci
+def test_rebalance_does_not_start_a_unit_that_was_stopped_meanwhile(fleet):
+    crowd_first_machine(fleet, 0, 4)
+    fleet.later(2, lambda: fleet.set_desired_state("web@1.service", DesiredState.LOADED))
+    assert "web@1.service skipped" in fleetctl(fleet, "rebalance").out
+    assert fleet.units["web@1.service"].desired is DesiredState.LOADED
+    assert [unit.target for unit in fleet.units.values()] == [B, A, C, A]
+
+
+@pytest.mark.ci
+def test_rebalance_reports_another_target(fleet):
+    crowd_first_machine(fleet, 0, 2)
+    fleet.later(0, lambda: fleet.machines.pop(B))
+    assert fleetctl(fleet, "rebalance").err.endswith("web@0.service on cccccccc instead\n")
+
+
+def test_rebalance_rejects_a_flag_without_dashes(fleet):
+    crowd_first_machine(fleet, 0, 2)
+    assert fleetctl(fleet, "rebalance", "dry-run").code == 2
+    assert {unit.target for unit in fleet.units.values()} == {A}
