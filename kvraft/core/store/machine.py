@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from inspect import getattr_static, isgeneratorfunction
 from types import CoroutineType
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeVar
 from weakref import ref
 
 from kvraft.errors import ForeignData, KvraftError, StorageError
@@ -36,6 +36,8 @@ _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
 # Given a clock, `MachineSnapshots.detach` reads no further part after this time. It returns, so
 # that other work can run.
 _SLICE_NS: Final = 1_000_000
+
+T = TypeVar("T")
 
 
 class Machine(Protocol):
@@ -73,7 +75,7 @@ class MachineWrapper:
     machine: Machine
 
 
-def unwrap(machine: Machine) -> Machine:
+def unwrap(machine: T) -> T | Machine:
     """Return the application's own object, for access to its attributes."""
     return machine.machine if isinstance(machine, MachineWrapper) else machine
 
@@ -165,7 +167,7 @@ def state_of(machine: Machine) -> Iterator[bytes]:
     return iter(SnapshotParts(machine))
 
 
-def declares_copy(machine: Machine) -> bool:
+def declares_copy(machine: object) -> bool:
     """True if the parts after the first come from a copy. `__getattr__` cannot promise that."""
     return getattr_static(unwrap(machine), "kvraft_snapshot_is_copy", False) is True
 
