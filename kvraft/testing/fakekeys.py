@@ -352,6 +352,7 @@ class FakeWatch:
         self._initial = initial
         self._start_index = keys.index
         self._closed = False
+        self._has_reader = False
 
     def __aiter__(self) -> AsyncIterator[WatchEvent | Resync]:
         return self
@@ -367,12 +368,19 @@ class FakeWatch:
             event = self._keys.next_event(self._key, self._recursive, self._after)
             if event is None:
                 self._after = max(self._after, self._keys.index)
-                await self._keys.wait_for_news()
+                await self._wait()
                 continue
             self._after = event.index
             if self._wants(event):
                 return event
         raise StopAsyncIteration
+
+    async def _wait(self) -> None:
+        self._has_reader = True
+        try:
+            await self._keys.wait_for_news()
+        finally:
+            self._has_reader = False
 
     def _wants(self, event: WatchEvent) -> bool:
         """A server reports a parent's deletion only if the key existed, or from its history."""
@@ -398,7 +406,10 @@ class FakeWatch:
 
     async def aclose(self) -> None:
         self._closed = True
-        self._keys._wake()
+        # This wakes all watches, and reorders them. Avoid that after a cancellation, because a task
+        # group cancels its tasks in a nondeterministic order.
+        if self._has_reader:
+            self._keys._wake()
 
 
 def each_fault(calls: int) -> Iterable[tuple[int, Fault]]:
