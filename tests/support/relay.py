@@ -38,6 +38,15 @@ class Relay(Scripted):
         for task in self.serving:
             task.cancel()
 
+    def cut_with_silent_watches(self):
+        """Like `cut`, but watches stay open and receive nothing, as behind a firewall."""
+        watches = [task for task, line in self._served.items() if re.search("wait=|/watch", line)]
+        silent = {task: self.serving.pop(task) for task in watches}
+        self.cut()
+        self.serving.update(silent)
+        for writer in silent.values():
+            writer.write = lambda data: None
+
     async def serve(self, reader, writer):
         task, last = asyncio.current_task(), ""
 

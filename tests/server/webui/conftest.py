@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 
 import pytest
 
+from kvraft.client.loopthread import Portal
 from kvraft.testing import Cluster
+from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
+from tests.support.relay import Relay
 
 ROOT = {"Authorization": "Basic cm9vdDpwdw=="}  # root:pw
 LOAD_ATTEMPTS = 9  # each network change can abort a page load
@@ -57,6 +61,31 @@ def page(context, cluster) -> Iterator[object]:
     for tab in context.pages:
         tab.close()
     assert not errors
+
+
+@pytest.fixture
+def outage(page, cluster):
+    """Load the page through a relay. `with outage():` drops its connections for that block."""
+    relay = Relay(cluster.urls[0])
+
+    async def cut(silent):
+        (relay.cut_with_silent_watches if silent else relay.cut)()
+
+    @contextmanager
+    def outage(*, silent=False):
+        portal.call(lambda: cut(silent))
+        page.get_by_text("unreachable (this member)").wait_for()
+        page.get_by_text("Connection lost.").wait_for()
+        yield
+        portal.call(relay.listen)
+        page.wait_for_selector("body:not(.stale)")
+
+    with closing(Portal()) as portal:
+        portal.call(relay.__aenter__)
+        visit(page, relay.url)
+        yield outage
+        page.close()
+        portal.call(relay.__aexit__)
 
 
 def visit(page, url: str) -> None:
@@ -113,6 +142,70 @@ def choose_action(page, name):
     """Click an item of the selection's menu."""
     click(page, "More actions")
     click(page, name)
+
+
+def choose_file(page, path):
+    with page.expect_file_chooser() as chooser:
+        choose_action(page, "Import")
+    chooser.value.set_files(path)
+
+
+def preview(page, to=None):
+    if to is not None:
+        page.get_by_label("New path").fill(to)
+    click(page, "Preview")
+
+
+def write_export(path, keys, root="/", hidden=()):
+    header = ExportHeader(root, hidden, 1, 1.0, "2.3.8", "kvraftctl")
+    path.write_bytes(b"".join(encode(header, [KeyRecord(*item) for item in keys.items()])))
+    return path
+
+
+def values(client):
+    """The values of all v2 keys that are not hidden."""
+    nodes = client.get("/", recursive=True).node.walk()
+    return {node.key: node.value for node in nodes if not node.dir}
+
+
+@contextmanager
+def hold(page, method, button):
+    """Click a button, and delay its v2 requests with this method until the block ends."""
+    page.evaluate(
+        """(method) => {
+          const [send, gate] = [fetch, Promise.withResolvers()];
+          window.release = () => { window.fetch = send; gate.resolve() };
+          delete document.body.dataset.held;
+          window.fetch = async (url, options) => {
+            if (options.method === method && url.startsWith("/v2/keys")) {
+              document.body.dataset.held = url;
+              await gate.promise;
+            }
+            return send(url, options);
+          };
+        }""",
+        method,
+    )
+    click(page, button)
+    page.wait_for_selector("body[data-held]")
+    yield
+    page.evaluate("release()")
+
+
+def lose_response(page):
+    """Send the next write twice, as a browser does if a reused connection ends too early."""
+    page.evaluate(
+        """() => {
+          const send = fetch;
+          window.fetch = async (url, options) => {
+            if (["PUT", "DELETE"].includes(options.method) || url === "/v3/kv/txn") {
+              window.fetch = send;
+              await send(url, options);
+            }
+            return send(url, options);
+          };
+        }"""
+    )
 
 
 def protect(page, cluster, *, guest_reads=False) -> None:

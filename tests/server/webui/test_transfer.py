@@ -12,23 +12,22 @@ import pytest
 from kvraft.client.errors import KeyNotFound
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from tests.cli.conftest import Ran, kvraftctl
-from tests.server.webui.conftest import choose_action, click, open_key, row
+from tests.server.webui.conftest import (
+    choose_action,
+    choose_file,
+    click,
+    go_to,
+    hold,
+    lose_response,
+    open_key,
+    preview,
+    row,
+    values,
+    write_export,
+)
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
-
-
-def choose_file(page, path):
-    page.get_by_role("link", name="Keys").click()
-    with page.expect_file_chooser() as chooser:
-        choose_action(page, "Import")
-    chooser.value.set_files(path)
-
-
-def preview(page, to=None):
-    if to is not None:
-        page.get_by_label("New path").fill(to)
-    click(page, "Preview")
 
 
 def ctl(cluster, *words) -> Ran:
@@ -143,6 +142,7 @@ def test_kvraftctl_export_can_be_imported(page, cluster, tmp_path, saved):
         path.write_text(text, encoding="utf-8" if saved == "plain" else "utf-16", newline="")
     client.set("/copy/size", "8")
     client.set("/copy/deep/er", "")
+    go_to(page, "/")
     choose_file(page, path)
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("Import 6 keys from app.json")
@@ -162,6 +162,7 @@ def test_importing_a_corrupt_file_changes_nothing(page, cluster, tmp_path):
     text = ctl(cluster, "export", "-q", "/app").out
     path = tmp_path / "app.json"
     cut = "".join(text.splitlines(keepends=True)[:3])
+    go_to(page, "/")
     for corrupt, problem in (
         (cut, "The file is truncated"),
         (cut[:-9], "Line 3 of the file is not valid JSON"),
@@ -223,3 +224,88 @@ def test_keep_the_original_option_copies_a_key(page, cluster):
     expect(page.locator("#value")).to_have_text("1")
     expect(page.locator("#chosen h1")).to_have_text("/folder/b")
     assert client.get("/a").value == client.get("/folder/b").value == "1"
+
+
+def plan_rename(page, client, keys, to):
+    """Create the keys, and open the preview of a rename of /app."""
+    for key, value in keys.items():
+        client.set(key, value)
+    go_to(page, "/app/")
+    choose_action(page, "Rename or copy")
+    preview(page, to)
+    expect(page.get_by_role("dialog")).to_contain_text("The originals are deleted")
+
+
+@pytest.mark.parametrize(
+    ("method", "notice", "directory"),
+    [
+        ("PUT", "Stopped: 1 of 10 keys written, 0 originals deleted.", "app"),
+        ("DELETE", "It was too late to cancel. 10 keys written.", "new"),
+    ],
+)
+def test_cancel_stops_a_rename_until_it_deletes(page, cluster, method, notice, directory):
+    client = cluster.client()
+    plan_rename(page, client, {f"/app/{n}": "x" for n in range(9)}, "/new")
+    with hold(page, method, "Write"):
+        click(page, "Cancel")
+        expect(page.locator("dialog")).to_have_count(0)
+    expect(page.locator("#notice")).to_have_text(notice)
+    assert values(client) == {f"/{directory}/{n}": "x" for n in range(9)}
+
+
+def test_a_rename_that_fails_reports_what_it_has_written(page, cluster):
+    plan_rename(page, cluster.client(), {"/app/a": "1", "/app/b": "2"}, "/new")
+    page.route("**/keys/new/a?*", lambda route: route.fulfill(status=507, body="no space left"))
+    click(page, "Write")
+    text = "Stopped: 2 of 3 keys written, 0 originals deleted. no space left"
+    expect(page.get_by_role("alert")).to_have_text(text)
+
+
+def test_an_original_stays_if_its_copy_is_deleted_during_the_preview(page, cluster):
+    client = cluster.client()
+    plan_rename(page, client, {"/app/a": "1", "/app/b": "2", "/new/a": "1"}, "/new")
+    client.delete("/new/a")
+    lose_response(page)
+    click(page, "Write")
+    expect(page.locator("#notice")).to_contain_text("1 key written. 2 keys not moved")
+    assert values(client) == {"/app/a": "1", "/new/b": "2"}
+
+
+@pytest.mark.parametrize(("inner", "is_taken"), [("1", False), ("2", False), ("2", True)])
+def test_a_move_onto_its_own_originals_loses_no_value(page, cluster, inner, is_taken):
+    client = cluster.client()
+    before = {"/app/port": "1", "/app/app/port": inner}
+    plan_rename(page, client, before, "/")
+    if inner != "1":
+        page.get_by_label("Replace 1 value").check()
+    if is_taken:
+        client.set("/port", "theirs")
+    click(page, "Write")
+    expect(page.locator("#notice")).to_contain_text("written")
+    moved = {"/port": "1", "/app/port": inner}
+    assert values(client) == ({**before, "/port": "theirs"} if is_taken else moved)
+
+
+def test_an_import_has_only_the_hidden_keys_that_its_header_names(page, cluster, tmp_path):
+    client = cluster.client()
+    client.set("/_own/same", "1")
+    wanted, skipped = ["/a", "/_own/a", "/_own/same"], ["/_coreos.com/a", "/_own/_b", "/_owner"]
+    keys = dict.fromkeys(wanted + skipped, "1")
+    go_to(page, "/")
+    choose_file(page, write_export(tmp_path / "all.json", keys, hidden=("/_own",)))
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("3 hidden keys will be skipped; use kvraftctl import-json.")
+    preview(page)
+    expect(dialog).to_contain_text("2 new keys, 0 with a different value, 1 unchanged.")
+    click(page, "Write")
+    expect(dialog).to_have_count(0)
+    expect(page.locator("#notice")).to_have_text("2 keys written.")
+    assert [key for key in keys if exists(client, key)] == wanted
+
+
+def test_an_export_reports_what_it_omits_and_replaces(page, cluster):
+    assert page.request.put(f"{cluster.urls[0]}/v2/keys/app/a?value=%ff").ok
+    open_key(page, "app/")
+    choose_action(page, "Export")
+    expect(page.locator("#notice")).to_contain_text("without any hidden keys")
+    expect(page.locator("#notice")).to_contain_text("not UTF-8 were replaced, first in /app/a")
