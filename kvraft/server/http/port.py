@@ -180,7 +180,7 @@ class Port(ConnectionSlots[PortConnection]):
         if self._paused_connections is None:
             self._paused_connections = []
             for connection in self.connections:
-                self.hold_if_paused(connection)
+                self._paused_connections.append(PausedConnection(connection))
             if self._timer is not None:
                 self._timer.cancel()
 
