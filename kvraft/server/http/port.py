@@ -180,7 +180,8 @@ class Port(ConnectionSlots[PortConnection]):
         if self._paused_connections is None:
             self._paused_connections = []
             for connection in self.connections:
-                self._paused_connections.append(PausedConnection(connection))
+                held = PausedConnection(connection)
+                self._paused_connections.append(held)
             if self._timer is not None:
                 self._timer.cancel()
 
