@@ -309,3 +309,15 @@ def test_an_export_reports_what_it_omits_and_replaces(page, cluster):
     choose_action(page, "Export")
     expect(page.locator("#notice")).to_contain_text("without any hidden keys")
     expect(page.locator("#notice")).to_contain_text("not UTF-8 were replaced, first in /app/a")
+
+
+@pytest.mark.parametrize("expiring", ["/b", "/b/x"])
+def test_preview_names_a_destination_that_expires(page, cluster, expiring):
+    client = cluster.client()
+    client.set("/a/x", "1")
+    client.set("/b/x", "1")
+    client.refresh(expiring, 5000)
+    open_key(page, "a/")
+    rename(page, "/b", f"{expiring} has a TTL")
+    expect(page.locator("#notice")).to_contain_text("0 keys written")
+    assert not exists(client, "/a")

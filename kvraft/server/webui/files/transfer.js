@@ -179,12 +179,15 @@ async function confirmPlan(to, changes, isMove) {
   const summary =
     `${count(missing.length, "new key")}, ${different.length} with a different value, ` +
     `${changes.length - all.length} unchanged.`;
+  const expiring = changes.find(({ existing, node }) => existing?.expiration && !node.expiration);
   const replace = checkbox(`Replace ${count(different.length, "value")}`, { name: "replace" });
   const fields = await showDialog(
     `Write to ${to}?`,
     [
       h("p", null, summary),
       isMove && h("p", null, "The originals are deleted once they are copied."),
+      expiring &&
+        h("p", { class: "hint" }, `${expiring.key} has a TTL, so what is copied there may expire.`),
       h("ol", { class: "plan" }, rows),
       rest ? h("p", null, `and ${rest} more`) : null,
       different.length ? replace : null,
