@@ -119,7 +119,7 @@ async def _read_trees(source: Client, target: Client, root: str) -> tuple[Tree, 
     theirs: Tree = {}
 
     async def read(client: Client, tree: Tree, like: Tree) -> None:
-        await store_io.read_as_permitted(
+        await store_io.as_permitted(
             lambda path: store_io.read_tree(client, path, time.monotonic, tree, like), root
         )
 

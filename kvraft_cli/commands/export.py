@@ -31,7 +31,7 @@ from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode, records_of, sort_records
 from kvraft_cli.mirror.hidden_keys import find_hidden
 from kvraft_cli.mirror.status import omitted_data
-from kvraft_cli.mirror.store_io import RecordListing, read_as_permitted
+from kvraft_cli.mirror.store_io import RecordListing, as_permitted
 from kvraft_cli.mirror.tree import REPLACEMENT_CHAR
 from kvraft_cli.terminal import Progress
 
@@ -105,7 +105,7 @@ async def _read_export(
     records: dict[str, KeyRecord] = {}
     for key in roots:
         try:
-            found, found_index = await read_as_permitted(
+            found, found_index = await as_permitted(
                 lambda path: _read_records(client, path, progress), key
             )
         except KeyNotFound:

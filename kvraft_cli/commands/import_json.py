@@ -126,10 +126,11 @@ async def run(context: Context, settings: Settings) -> int:
                 f"right value (first: {min(other_ttls)}); use `kvraftctl update` or `updatedir`",
             )
         top = next((key for key in wanted if is_within(key, clean_key(roots[0]))), None)
+        blocked = 0
         if top and top not in existing and (file := await store_io.file_above(client, top)):
             print_line(context.stderr, f"not imported: {roots[0]}: {describe_file_above(file)}")
-            if settings.dry_run:
-                wanted = {key: wanted[key] for key in wanted if not is_within(key, file)}
+            blocked = sum(is_within(key, file) for key in wanted)
+            wanted = {key: wanted[key] for key in wanted if not is_within(key, file)}
         count = sum(1 for _ in _missing_keys(settings, wanted, existing))
         if settings.dry_run:
             _show_plan(context, settings, wanted, existing)
@@ -158,7 +159,8 @@ async def run(context: Context, settings: Settings) -> int:
         existing, _ = await _read_existing(client, roots, wanted)
     lost = _find_lost_keys(importer, _missing_keys(settings, wanted, existing))
     kept = len(conflicts) if settings.if_absent else 0
-    return _report(context, settings, importer, unchanged, kept, expired, lost)
+    code = _report(context, settings, importer, unchanged, kept + blocked, expired, lost)
+    return EXIT_DIFFERENT if blocked and not settings.if_absent else code
 
 
 def _load_export(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHeader, Tree, int]:
@@ -233,7 +235,7 @@ async def _read_existing(
                     other_ttls.add(key)
 
     for root in roots:
-        await store_io.read_as_permitted(
+        await store_io.as_permitted(
             lambda path: store_io.scan(client, path, time.monotonic, lambda: record_existing), root
         )
     return existing, other_ttls

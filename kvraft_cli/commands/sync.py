@@ -51,7 +51,7 @@ from kvraft_cli.mirror.status import (
     undetectable_data,
 )
 from kvraft_cli.mirror.store_io import file_above
-from kvraft_cli.mirror.tree import Difference, DifferenceKind
+from kvraft_cli.mirror.tree import Difference, DifferenceKind, parents_of
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -164,6 +164,8 @@ async def run(context: Context, settings: Settings) -> int:
         ):
             raise CommandFailed(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
         _show_survey(context, mirror, found)
+        if (settings.merge or settings.dry_run) and not settings.delete:
+            _warn_of_expiring_extras(context, found)
         if settings.dry_run:
             plan = await _plan_hidden(source, target, settings)
             omitted = plan.describe_skipped() + await omitted_data(
@@ -245,6 +247,18 @@ def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) 
             f"kvraftctl sync: warning: {plural(status.replaced, 'key')} with invalid UTF-8, "
             "which the API replaces with U+FFFD: those copies will not be exact",
         )
+
+
+def _warn_of_expiring_extras(context: Context, found: Sequence[Difference]) -> None:
+    extras = (each.key for each in found if each.kind is DifferenceKind.EXTRA)
+    directories = {parent for key in extras for parent in parents_of(key)}
+    for key, kind, source, _ in found:
+        if kind is DifferenceKind.TTL and key in directories and source and source.expires_at:
+            print_line(
+                context.stderr,
+                f"kvraftctl sync: warning: the directory {key} gets the source's TTL, so the keys "
+                "in it that only the target has will expire with it",
+            )
 
 
 async def _split_conflicts(

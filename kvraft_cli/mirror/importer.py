@@ -247,13 +247,15 @@ class Importer:
         if missing.overwrite:
             await store_io.write(self._server, key, wanted, ttl_s)
         elif wanted.value is None:
-            await self._server.make_dir(key, ttl=ttl_s)
+            await store_io.as_permitted(lambda path: self._server.make_dir(path, ttl=ttl_s), key)
         else:
             await self._server.create(key, wanted.value, ttl=ttl_s)
 
     async def _read_existing(self, key: str) -> Entry | None:
         try:
-            result = await self._server.get(key, quorum=True)
+            result = await store_io.as_permitted(
+                lambda path: self._server.get(path, quorum=True), key
+            )
         except KeyNotFound:
             return None
         return entry_of(result.node, self._clock())

@@ -53,6 +53,12 @@ class Remove(NamedTuple):
     gone: tuple[str, ...] = ()
 
 
+class RemoveFile(Remove):
+    """The removal of a file. A directory of that name at the target is not its copy."""
+
+    __slots__ = ()
+
+
 Step: TypeAlias = Write | UpdateTtl | Remove
 
 
@@ -121,8 +127,9 @@ class Model:
         if event.action in REMOVING:
             if is_within(self.root, key):  # removing an ancestor removes the root
                 key = self.root
+            removal = _removal_type(self.entries.get(key))
             gone = self.remove(key) if self.covers(key) else ()
-            return [Remove(key, gone)] if gone else []
+            return [removal(key, gone)] if gone else []
         if not self.covers(key):
             # Ignore hidden keys. Some servers return their events from the watch history.
             return []
@@ -138,10 +145,17 @@ class Model:
 
     def replace_with(self, newer: Model, tolerance_s: float) -> list[Step]:
         """Replace the entries with those of a newer model. Returns the steps for the target."""
-        steps: list[Step] = list(removals_between(self.entries, newer.entries))
+        steps: list[Step] = [
+            _removal_type(self.entries[key])(key, gone)
+            for key, gone in removals_between(self.entries, newer.entries)
+        ]
         steps += writes_between(self.entries, newer.entries, tolerance_s)
         self.entries, self._children = newer.entries, newer._children
         return steps
+
+
+def _removal_type(entry: Entry | None) -> type[Remove]:
+    return Remove if entry is None or entry.is_dir else RemoveFile
 
 
 def removals_between(before: Tree, wanted: Tree) -> Iterator[Remove]:
@@ -183,7 +197,7 @@ class PendingSteps:
     def __init__(self) -> None:
         # OrderedDict, since a plain dict gets slow when items are always removed from its front.
         self._writes: OrderedDict[str, bool] = OrderedDict()  # True: only the TTL must be set
-        self._removals: OrderedDict[str, None] = OrderedDict()
+        self._removals: OrderedDict[str, bool] = OrderedDict()  # True: only a file must go
         self._running: dict[str, Step] = {}
         self._followers: list[TouchedKeys] = []
 
@@ -204,8 +218,8 @@ class PendingSteps:
         """Yield steps that may run concurrently; each counts as running once it is yielded."""
         for removal in list(islice(self._removals, MAX_SCANNED)):
             if self._can_remove(removal):
-                del self._removals[removal]
-                yield self._mark_running(Remove(removal))
+                is_file = self._removals.pop(removal)
+                yield self._mark_running(RemoveFile(removal) if is_file else Remove(removal))
         for key in list(islice(self._writes, MAX_SCANNED)):
             # `_can_write` comes first because it is cheaper than `_topmost_write`.
             if key not in self._writes or not self._can_write(key):
@@ -238,7 +252,8 @@ class PendingSteps:
     def _enqueue(self, step: Step) -> None:
         """Queue a step. A queued key keeps its place, and a write supersedes a TTL update."""
         if isinstance(step, Remove):
-            self._removals[step.key] = None
+            is_file = isinstance(step, RemoveFile)
+            self._removals[step.key] = is_file and self._removals.get(step.key, True)
         else:
             retimes = isinstance(step, UpdateTtl)
             self._writes[step.key] = retimes and self._writes.get(step.key, True)

@@ -108,9 +108,9 @@ async def update_ttl(server: KeyOperations, key: str, entry: Entry, ttl_s: int |
         await write(server, key, entry, ttl_s)
 
 
-async def remove(server: KeyOperations, key: str) -> None:
+async def remove(server: KeyOperations, key: str, *, recursive: bool = True) -> None:
     try:
-        await server.delete(key, recursive=True)
+        await server.delete(key, recursive=recursive)
     except (KeyNotFound, NotADirectory):
         pass
 
@@ -179,14 +179,14 @@ async def read(server: KeyOperations, key: str) -> tuple[KeyNode | None, int]:
     return result.node, result.etcd_index
 
 
-async def read_as_permitted(read_path: Callable[[str], Awaitable[T]], key: str) -> T:
-    """Read `/a`, or `/a/` if that is denied: the permission `/a/*` covers only the second path."""
+async def as_permitted(request: Callable[[str], Awaitable[T]], key: str) -> T:
+    """Request `/a`, or `/a/` if that is denied: the permission `/a/*` covers only the latter."""
     try:
-        return await read_path(key)
+        return await request(key)
     except Unauthorized:
         if key != "/":
             with suppress(EtcdError):
-                return await read_path(f"{key}/")
+                return await request(f"{key}/")
         raise
 
 

@@ -23,7 +23,7 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import BULK_BATCH_SIZE, BulkWriter, Put, put, refresh
-from kvraft_cli.mirror.model import PendingSteps, Remove, Step, UpdateTtl, Write
+from kvraft_cli.mirror.model import PendingSteps, Remove, RemoveFile, Step, UpdateTtl, Write
 from kvraft_cli.mirror.status import DIRECTORY_CONFLICT, MirrorStatus, describe_file_above
 from kvraft_cli.mirror.tree import Entry
 
@@ -171,9 +171,11 @@ class TargetWriter:
     async def _execute(self, step: Step) -> None:
         key = step.key
         if isinstance(step, Remove):
-            await store_io.remove(self._target, key)
+            recursive = self._delete_extra or not isinstance(step, RemoveFile)
+            with suppress(NotAFile):
+                await store_io.remove(self._target, key, recursive=recursive)
+                self._status.removals += 1
             self.copy_expiry.pop(key, None)
-            self._status.removals += 1
             return
         entry = self._source_entry(key)
         if entry is None:

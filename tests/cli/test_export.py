@@ -144,9 +144,10 @@ def test_permission_below_a_directory_suffices_to_export_import_and_compare_it(s
     auth.enable()
     exported = source.ctl("export", "/app/").out
     assert exported.splitlines()[1:-1] == records
-    source.client.delete("/app/name")
-    assert source.ctl("import-json", "-", typed=exported.encode()).code == 0
-    assert source.keys("/app/") == expected
+    for missing in ("/app/name", "/app/"):
+        source.client.delete(missing, recursive=True)
+        assert source.ctl("import-json", "-", typed=exported.encode()).code == 0
+        assert source.keys("/app/") == expected
     assert source.ctl("diff", "--prefix", "/app/", source.url, source.url).code == 0
     for denied in ("/", "/session/", "/lock/"):
         assert source.ctl("export", denied)[:2] == (2, "")

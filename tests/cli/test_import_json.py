@@ -179,3 +179,12 @@ def test_concurrent_write_is_never_overwritten(dump, target, monkeypatch, key, f
     ran = target.ctl("import-json", *flags, dump)
     assert target.keys()[key] == "theirs"
     assert (ran.code, "changed by another client" in ran.err) == (code, True)
+
+
+@pytest.mark.parametrize(("flags", "code"), [([], 1), (["--if-absent"], 0)])
+def test_import_below_a_key_names_that_key_as_the_cause(dump, target, flags, code):
+    target.client.set("/k", "mine")
+    ran = target.ctl("import-json", "--to", "/k/q", *flags, dump)
+    assert (ran.code, target.keys()) == (code, {"/k": "mine"})
+    assert "/k is not a directory" in ran.err
+    assert "another client" not in ran.err

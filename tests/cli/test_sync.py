@@ -352,3 +352,15 @@ def test_source_that_restarts_empty_is_followed_with_a_warning(target, monkeypat
     assert (progress if terminal else ran.err).count("the source has lost data") == 1
     assert "the source has lost data" in summary
     assert "safe to switch" not in summary
+
+
+@pytest.mark.ci
+def test_merge_warns_that_extra_keys_expire_with_their_directory(source, target):
+    source.client.update_dir("/app", ttl=300)
+    target.client.set("/app/deep/mine", "1")
+    words = ("sync", "--merge", source.url, target.url)
+    assert kvraftctl(*words, "--dry-run", "--delete").err == ""
+    for mode in ("--dry-run", "--once"):
+        ran = kvraftctl(*words, mode)
+        assert (ran.code, ran.err.count("\n")) == (0, 1)
+        assert "the directory /app gets the source's TTL" in ran.err

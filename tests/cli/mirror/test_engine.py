@@ -439,3 +439,18 @@ async def test_conflicting_directory_does_not_get_the_ttl_of_the_file(pair):
     assert (await pair.target.get("/a")).node.ttl is None
     assert DifferenceKind.TTL not in {each.kind for each in found}
     assert "pass --delete" in pair.mirror.status.conflicts["/a"]
+
+
+@pytest.mark.parametrize("live", [True, False])
+async def test_conflicting_directory_stays_when_the_file_is_deleted(pair, live):
+    await pair.source.set("/a", "1")
+    await pair.target.set("/a/mine", "1")
+    await pair.mirror.begin(live=live)
+    try:
+        await pair.mirror.wait_drained()
+        await pair.source.delete("/a")
+        await pair.mirror.settle(2)
+    finally:
+        await pair.mirror.stop()
+    assert (await pair.target.get("/a/mine")).node.value == "1"
+    assert (pair.mirror.status.difference, pair.mirror.status.removals) == (0, 0)
