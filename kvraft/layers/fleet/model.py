@@ -126,6 +126,10 @@ class Unit:
         """Return the units whose stop also stops this one."""
         return self._units_named_by("Requires", "BindsTo", "Requisite", "PartOf")
 
+    def fails_with(self) -> frozenset[str]:
+        """Return the units whose failure stops this one."""
+        return self._units_named_by("BindsTo")
+
     def ordered_after(self) -> frozenset[str]:
         """Return the units whose start delays this one's."""
         return self._units_named_by("After")

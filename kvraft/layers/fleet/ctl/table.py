@@ -145,6 +145,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "restart units one at a time",
         _UNIT_ARGUMENTS,
         (_ATTEMPTS,),
+        "Like start, it returns once the units are launched. Use wait to check that they run.",
         examples=("restart web@1 web@2",),
     ),
     Command(
@@ -300,7 +301,9 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "unit or an assertion has failed, or if the unit has exceeded its own time limit.\n"
         "After --timeout or an interrupt, the unit keeps running, unless --rm destroys it.\n"
         "If the unit moves to another machine while this command waits, it starts again there.\n"
-        "After this command has ended, a move does not start it. To repeat it, use restart.",
+        "After this command has ended, a move does not start it.\n"
+        "A submitted unit or template takes precedence over the local file. To repeat a job,\n"
+        "destroy it and run it again.",
         ("run --rm backup.service",),
         ours=True,
     ),

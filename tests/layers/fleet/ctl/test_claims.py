@@ -46,6 +46,9 @@ UNITS = {
     "hungstop": JOB + "TimeoutStopSec=1\nExecStop=/bin/sleep 900",
     "first": "Type=oneshot\n" + main_process("sleep 6") + "[Unit]\nBefore=queued.service",
     "queued": JOB + "[Unit]\nWants=first.service",
+    "brief": main_process("until grep -q ^bound ROOT/%m/starts; do sleep 0.1; done; exit 1")
+    + READY,
+    "bound": main_process(FOREVER) + "[Unit]\nBindsTo=brief.service\nAfter=brief.service",
     "web@": SERVER,
     "slow@": main_process(FOREVER, "sleep 3; exit 0") + READY,
     "stuck": main_process(FOREVER, "sleep 900") + READY + "TimeoutStopSec=900",
@@ -75,6 +78,9 @@ CASES = {
     "run times out": Case("", "run late", 1, "it timed out", started="late"),
     "run fails to stop": Case("", "run badstop", 0, started="badstop"),
     "run stops slowly": Case("", "run hungstop", 0, started="hungstop"),
+    "run is interrupted": Case(
+        "up brief", "run bound", 1, "brief.service has failed", started="bound"
+    ),
     "run is queued": Case("load first", "run queued", 0, started="first queued"),
     "run never starts": Case("", "run --timeout=4s needy", 1, "not finished", started=""),
     "drain stops slowly": Case(

@@ -213,6 +213,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure(
             f"{name} would run on every machine; remove Global= to run it as a job\n", BAD_ARGUMENTS
         )
+    initial = read_fleet(context)
     # The state of an earlier run, which was just destroyed, would count as this one's outcome.
     for fleet in Poller(context, UNLOAD_TIMEOUT_S).poll("states", only=[name]):
         if all(unit != name for unit, _ in fleet.states):
@@ -228,7 +229,8 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         reader = OutputReader(context, flags)
         status = reader.status_text(fleet, unit)
         code = _exit_status(fleet, name, status)
-        if code == SUCCESS and (reason := _failure_reason(fleet, unit, status)):
+        reason = _failure_reason(fleet, unit, status) or _interruption(initial, fleet, unit, status)
+        if code == SUCCESS and reason:
             context.warn(f"{name} has failed: {reason}")
             code = EXIT_NOT_REACHED
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
@@ -283,6 +285,9 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> Fleet:
         if not has_run and _is_queued(context, unit):
             since_s = now_s
         elif _has_ended(fleet, name) and (has_run or is_reported):
+            if unit.fails_with():
+                # The failure that has stopped the job may be reported after the job's own end.
+                context.sleep(STATE_REPORT_DELAY_S)
             # Only the whole fleet has `start_job`, and it is too large to read at every poll.
             if _has_ended(whole := read_fleet(context), name):
                 progress.show("")
@@ -321,6 +326,20 @@ def _failure_reason(fleet: Fleet, unit: Unit, status: str) -> str:
     if _STOP_COMMAND.search(status) and not unit.file.values("Service", "RuntimeMaxSec"):
         result = ""
     return START_FAILURES.get(fleet.states[unit.name, unit.target].start_job or result, "")
+
+
+def _interruption(initial: Fleet, fleet: Fleet, unit: Unit, status: str) -> str:
+    """Return what has stopped a job; "" if nothing did. systemd counts such an end as a success."""
+    for name in sorted(unit.bound_to() & initial.units.keys()):
+        state = fleet.states.get((name, unit.target))
+        if name in unit.fails_with() and state is not None and state.active == "failed":
+            return f"it was stopped because {name} has failed"
+        desired = fleet.units[name].desired if name in fleet.units else None
+        was_launched = initial.units[name].desired is DesiredState.LAUNCHED
+        if was_launched and desired is not DesiredState.LAUNCHED:
+            return f"it was stopped together with {name}"
+    found = _MAIN_EXIT.search(status)
+    return "a signal has killed it" if found and found[1] != "exited" else ""
 
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:

@@ -120,6 +120,11 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
     moved: list[tuple[str, str]] = []  # unit and its new machine
     for fleet in poller.poll():
         progress.show("")
+        if machine.id not in fleet.machines:
+            warnings.warn(
+                f"{machine.id[:SHORT_ID_LENGTH]} is no longer in the fleet; if it is only "
+                "unreachable, its units may still be running"
+            )
         here = _remaining_units(fleet, machine.id)
         for name in sorted(left - here):
             unit = fleet.units.get(name)

@@ -232,6 +232,7 @@ def test_run_warns_if_the_daemon_cannot_prevent_a_rerun(fleet, files):
         ("", "Active: inactive (dead) (Result: dependency)", 1),
         ("", "Active: inactive (dead)\n\nJan 01 host job[7]: Active: (Result: timeout)", 0),
         ("", "Active: failed (Result: timeout)\n Main PID: 7 (code=killed, signal=TERM)", 143),
+        ("", "Active: inactive (dead)\n Main PID: 7 (code=killed, status=15/TERM)", 1),
         ("RuntimeMaxSec=1", "Active: failed (Result: timeout)\n Process: 8 ExecStop=/bin/x", 1),
     ],
 )
@@ -239,6 +240,19 @@ def test_run_reads_the_result_from_the_status(fleet, files, option, status, code
     (files / "job.service").write_text(f"[Service]\nExecStart=/bin/job\n{option}\n")
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
     fleet.statuses["job.service"] = UnitStatus(status, 3)
+    assert fleetctl(fleet, "run", "job").code == code
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("option", "code"), [("Requires", 1), ("Wants", 0)])
+def test_run_fails_if_its_job_stops_with_a_required_unit(fleet, files, option, code):
+    fleet.run("db.service")
+    (files / "job.service").write_text(f"[Unit]\n{option}=db.service\n")
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.later(3, lambda: fleet.set_desired_state("db.service", DesiredState.LOADED))
+    fleet.later(
+        4, lambda: fleet.final_states.update({"job.service": ("loaded", "inactive", "dead")})
+    )
     assert fleetctl(fleet, "run", "job").code == code
 
 

@@ -159,6 +159,13 @@ def test_repeated_rebalance_moves_no_more_units_to_a_machine_where_they_fail(fle
     assert [unit.name for unit in fleet.units.values() if unit.target == B] == [first]
 
 
+def test_drain_warns_if_the_machine_becomes_unreachable(fleet):
+    fleet.run("a.service")
+    fleet.later(0, lambda: fleet.machines.pop(A))
+    result = fleetctl(fleet, "drain", "aaaa")
+    assert (result.code, result.err.count("its units may still be running")) == (0, 1)
+
+
 def crowd_first_machine(fleet, stopped, servers):
     others = {name: fleet.machines.pop(name) for name in (B, C)}
     for number in range(stopped):
