@@ -24,10 +24,10 @@ from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.discovery_client import (
     HISTORY_CLEARED,
     KEY_EXISTS,
+    BrokenRedirect,
     DiscoveryClient,
     Event,
     Listing,
-    QueryDropped,
     Registration,
     RequestFailed,
     RequestRejected,
@@ -87,7 +87,7 @@ async def join_cluster(
         cluster = _parse_registrations(members)
     except _NoFreeSlot:
         raise errors.ClusterFull(url) from None
-    except QueryDropped as failure:
+    except BrokenRedirect as failure:
         raise errors.fatal(failure.text) from None
     except RequestRejected as refused:
         if refused.code == KEY_EXISTS:

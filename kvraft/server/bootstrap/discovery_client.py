@@ -74,13 +74,13 @@ class ServiceUnreachable(RequestFailed):
     """No response, or a server error: a retry may succeed."""
 
 
-class QueryDropped(RequestFailed):
-    """A redirect has lost the parameters of a request, so another token would fail too."""
+class BrokenRedirect(RequestFailed):
+    """A redirect has lost a part of a request, so another token would fail too."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, lost: str) -> None:
         super().__init__(
-            f"discovery: cannot follow the redirect to {host_header(url)}: it drops the query"
-            " string; correct the redirect, or give all members its target as --discovery"
+            f"discovery: cannot follow the redirect to {host_header(url)}: it drops the {lost};"
+            " correct the redirect, or give all members its target as --discovery"
         )
 
 
@@ -227,7 +227,7 @@ class DiscoveryClient:
     ) -> tuple[int, str, bytes]:
         """Send a request; returns the response's status, index and body.
 
-        Raises TimeoutError, QueryDropped, or ServiceUnreachable for a 5xx status.
+        Raises TimeoutError, BrokenRedirect, or ServiceUnreachable for a 5xx status.
         """
         prefix = escape(self._prefix, safe="/%~:@!$&()*+,;=")
         url = f"{self.base}{prefix}{path}?{urlencode(query)}"
@@ -242,8 +242,11 @@ class DiscoveryClient:
                 raise ServiceUnreachable(str(error)) from None
             # Without its query, a registration could replace another, and a watch would not wait.
             if query != read_query() and not {*query} <= {*parse_qsl(urlsplit(url).query)}:
-                raise QueryDropped(url)
+                raise BrokenRedirect(url, "query string")
             response = await self._exchange(method, url, body, timeout_s)
+            lost_password = urlsplit(self.base).password and not urlsplit(url).password
+            if lost_password and response.status == HTTPStatus.UNAUTHORIZED:
+                raise BrokenRedirect(url, "password")
         if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
         if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:

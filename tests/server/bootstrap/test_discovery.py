@@ -448,6 +448,16 @@ async def test_requests_follow_a_redirect_with_their_body_and_query(world, statu
         assert isinstance(await error_of(join(base + path, 0)), DuplicateId)
 
 
+async def test_redirect_that_drops_a_required_password_is_named(world):
+    async with (
+        intercepting(world, lambda _: http_response(401)) as target,
+        intercepting(world, lambda sent: http_response(308, Location=target + sent.target)) as base,
+    ):
+        (line,) = shown(await error_of(join(base.replace("//", "//u:secret@") + "/token", 0)))
+    assert "it drops the password" in line
+    assert "secret" not in line
+
+
 async def test_redirect_that_drops_the_query_fails_a_registration_and_a_watch(world):
     path = await world.new(1)
 
