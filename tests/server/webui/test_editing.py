@@ -10,9 +10,9 @@ from tests.server.webui.conftest import (
     go_to,
     hold,
     open_key,
-    reload,
     row,
     values,
+    visit,
     with_v3,
 )
 from tests.server.webui.demo import put
@@ -48,11 +48,12 @@ def test_a_value_older_than_the_history_is_offered_unless_it_is_truncated(page, 
     page.goto("about:blank")
     for _ in range(1010):
         client.set("/other", "")
-    page.add_init_script("delete window.SharedWorker")  # it may still have the first events
-    page.go_back()
-    reload(page)
-    for name, buttons in (("short", ["Diff", "Restore"]), ("long", [])):
+    # A write during the page load could evict the event that its stream wants to start with.
+    for name in ("short", "long"):
         client.set(f"/{name}", f"typo in {name}")
+    page.add_init_script("delete window.SharedWorker")  # it may still have the first events
+    visit(page, cluster.urls[0])
+    for name, buttons in (("short", ["Diff", "Restore"]), ("long", [])):
         open_key(page, name)
         expect(page.locator("#value")).to_have_text(f"typo in {name}")
         expect(page.locator("summary")).to_have_text("Earlier values (1)")
