@@ -126,7 +126,7 @@ class Comparison:
 
 
 def test_fake_agrees_with_a_node(seed, monkeypatch):
-    # The TTLs of both stores follow one clock, which stands still during a step.
+    # The TTLs of both stores follow one clock, which does not advance during a step.
     clock = ManualClock()
     monkeypatch.setattr(fakekeys, "LATENCY_S", 0)
     monkeypatch.setattr(fakekeys, "now", lambda: 10**6 + clock.monotonic_ns() / 10**9)
