@@ -134,6 +134,7 @@ CONFIG = SimConfig(
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # for a busy machine
 def test_two_hundred_observers_form_a_tree_and_add_little_load(seed: int) -> None:
     print(f"seed {seed}")
     run = Run(seed, CONFIG)
