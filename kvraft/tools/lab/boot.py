@@ -21,6 +21,7 @@ import sys
 import time
 from typing import Final
 
+from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
 from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE
 from kvraft.tools.lab import disk, docker, programs, systemctl
@@ -154,7 +155,9 @@ def main() -> None:
         if ROOT:
             programs.install(ROOT, environment_of(host) | addresses)
         else:
-            disk.enter(config["disk"], addresses)
+            disk.enter(config["disk"])
+            if is_new:
+                programs.install(ROOT, {programs.ROOT_VARIABLE: "", **addresses})
         # Write these files only once, so that the user's later edits take effect at the next boot.
         if is_new:
             write_first_boot_files(host)
@@ -168,7 +171,7 @@ def main() -> None:
         }
         start_units()
         broken, problem = wait_for_units(), ""
-    except (ProgramFailed, OSError) as failed:
+    except (CallerError, OSError) as failed:
         broken, problem = [], str(failed)
     print(json.dumps({"problem": problem, "broken": broken}), flush=True)
     while True:

@@ -1,22 +1,27 @@
 """Builds the disk of a lab's host: the real machine's files under overlays with the host's own.
 
-If root started the lab, one overlay covers everything. For other users the kernel allows none on a
-directory that contains mounts, so its subdirectories get one each. Such a user also cannot write to
-other users' directories, so the overlays start with directories of their own.
+Invariant: no file of the real machine is writable on a host.
+
+If root started the lab, one overlay covers everything. In a user namespace the kernel allows none
+on a directory that contains mounts, so its subdirectories get one each. A directory that allows no
+overlay is read-only. An ordinary user cannot write to other users' directories, so that user's
+overlays start with directories of their own.
 """
 
 from __future__ import annotations
 
 import os
-import subprocess
+import shutil
 import sys
-from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
 import kvraft
-from kvraft.layers.fleet.process.mount_namespace import mount_points
+from kvraft.layers.cloudinit.executor import RootDirectory
+from kvraft.layers.fleet.process import mount_namespace
+from kvraft.layers.fleet.process.plan import Mount, MountKind
 from kvraft.tools.lab import programs
+from kvraft.tools.lab.programs import ProgramFailed
 
 _DEVICES: Final = "null zero full random urandom tty net/tun".split()
 # Each host mounts these directories for itself.
@@ -25,28 +30,26 @@ _PRIVATE_MOUNTS: Final = ("/dev", "/proc", "/run", "/sys")
 _UNIT_DIR: Final = "/etc/systemd/system"
 # Where users and cloud-configs write. All of /usr would be ten thousand directories.
 _WRITABLE_DIRS: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
+# A host cannot boot unless it can write its settings and its commands.
+_REQUIRED_OVERLAYS: Final = ("/etc", "/usr", programs.BIN_DIR)
 
 
-def enter(host_dir: str, environ: Mapping[str, str]) -> None:
-    """Make a disk in `host_dir`, and change the root to it. Raises ProgramFailed.
-
-    `environ` has defaults for the variables of the host's commands.
-    """
+def enter(host_dir: str) -> None:
+    """Make a disk in `host_dir`, and change the root to it. Raises CallerError or OSError."""
     root = f"{host_dir}/root"
-    is_new = not os.path.exists(root)
     os.makedirs(root, exist_ok=True)
     programs.run("mount", "--bind", root, root)
-    if os.stat("/").st_uid == os.geteuid():
-        for source in ("/", *_program_mounts()):
-            _mount_overlay(source, host_dir)
+    if _owns_machine() and _mount_overlay("/", host_dir):
+        for source in _program_mounts():
+            _mount_directory(source, host_dir)
     else:
-        _overlay_subdirectories("/", host_dir, list(mount_points()))
+        _overlay_subdirectories("/", host_dir, list(mount_namespace.mount_points()))
     # The host gets its own unit directory, which hides the units of the real machine.
+    # Until the root changes, an absolute link would lead to the real disk.
+    units = RootDirectory(root).resolve(_UNIT_DIR, follow=True)
     os.makedirs(f"{host_dir}/units", exist_ok=True)
-    os.makedirs(root + _UNIT_DIR, exist_ok=True)
-    programs.run("mount", "--bind", f"{host_dir}/units", root + _UNIT_DIR)
-    if is_new:
-        programs.install(root, {programs.ROOT_VARIABLE: "", **environ})
+    os.makedirs(units, exist_ok=True)
+    programs.run("mount", "--bind", f"{host_dir}/units", units)
     _mount_private_dirs(root)
     _add_lab_sockets(f"{root}{programs.LAB_RUN_DIR}", f"{host_dir}/../../ssh")
     os.chdir(root)
@@ -66,7 +69,8 @@ def _add_lab_sockets(directory: str, supervisor: str) -> None:
 def _program_mounts() -> list[str]:
     """Return the mounts besides / that hold kvraft or Python; an overlay spans one file system."""
     found = set()
-    for path in (sys.prefix, sys.base_prefix, kvraft.__file__):
+    # These must be directories: on an overlay, `ismount` can be true for every file.
+    for path in (sys.prefix, sys.base_prefix, os.path.dirname(kvraft.__file__)):
         mount = os.path.realpath(path)
         while not os.path.ismount(mount):
             mount = os.path.dirname(mount)
@@ -74,38 +78,67 @@ def _program_mounts() -> list[str]:
     return sorted(found - {"/"})
 
 
-def _mount_overlay(source: str, host_dir: str, option: str = "") -> None:
-    """Mount an overlay of a directory, or a bind mount if its file system allows no overlay."""
+def _owns_machine() -> bool:
+    return os.stat("/").st_uid == os.geteuid()
+
+
+def _mount_overlay(source: str, host_dir: str, option: str = "") -> bool:
+    """Mount an overlay; False if the kernel rejects it. Raises ProgramFailed if it is required."""
     root = f"{host_dir}/root{source}"
     layer = f"{host_dir}/layers/{quote(source, safe='')}"
     upper, work = f"{layer}/upper", f"{layer}/work"
     for path in (root, upper, work):
         os.makedirs(path, exist_ok=True)
-    if option:
+    if _owns_machine():
+        # Units with User= need the real mode of /tmp, for example.
+        shutil.copymode(source, upper)
+    else:
         _make_writable(upper, source)
     layers = f"lowerdir={source},upperdir={upper},workdir={work}{option}"
-    result = subprocess.run(
-        ("mount", "-t", "overlay", "-o", layers, "overlay", root), capture_output=True, check=False
-    )
-    if result.returncode:
-        programs.run("mount", "--rbind", source, root)
+    try:
+        programs.run("mount", "-t", "overlay", "-o", layers, "overlay", root)
+    except ProgramFailed as error:
+        if source not in _REQUIRED_OVERLAYS:
+            return False
+        raise ProgramFailed(
+            f"cannot mount an overlay of {source}, which protects this machine's files; run the "
+            f"lab where overlayfs is available, for example in a virtual machine\n{error}"
+        ) from None
+    return True
+
+
+def _mount_directory(source: str, host_dir: str, option: str = "") -> None:
+    """Show a real directory on the host: under an overlay, or else read-only."""
+    if not _mount_overlay(source, host_dir, option):
+        print(f"{source} is read-only on the hosts, because it allows no overlay", file=sys.stderr)
+        _bind_read_only(source, f"{host_dir}/root")
+
+
+def _bind_read_only(source: str, root: str) -> None:
+    mount_namespace.apply([Mount(MountKind.BIND, root + source, source, "ro")], {})
 
 
 def _overlay_subdirectories(directory: str, host_dir: str, mounts: list[str]) -> None:
-    """Overlay each subdirectory that this user may read, and copy the symlinks."""
+    """Overlay each subdirectory that this user may read; copy the symlinks, and files in /etc."""
     for entry in os.scandir(directory):
         target = f"{host_dir}/root{entry.path}"
-        if entry.is_symlink():
-            if not os.path.lexists(target):
-                os.symlink(os.readlink(entry), target)
-        elif entry.is_dir():
+        # A link from an earlier boot may lead to the real disk.
+        if os.path.islink(target):
+            continue
+        if entry.is_dir(follow_symlinks=False):
             os.makedirs(target, exist_ok=True)
             if entry.path in _PRIVATE_MOUNTS or not os.access(entry, os.R_OK | os.X_OK):
                 continue
             if any(mount.startswith(f"{entry.path}/") for mount in mounts):
                 _overlay_subdirectories(entry.path, host_dir, mounts)
             else:
-                _mount_overlay(entry.path, host_dir, ",userxattr")
+                _mount_directory(entry.path, host_dir, ",userxattr")
+        elif not os.path.exists(target):
+            if entry.is_symlink():
+                os.symlink(os.readlink(entry), target)
+            # In a container, /etc contains mounts such as /etc/hosts.
+            elif entry.path.startswith("/etc/") and entry.is_file() and os.access(entry, os.R_OK):
+                shutil.copy(entry, target)
 
 
 def _make_writable(upper: str, source: str) -> None:
@@ -124,10 +157,8 @@ def _mount_private_dirs(root: str) -> None:
     programs.run("mount", "-t", "proc", "proc", f"{root}/proc")
     programs.run("mount", "-t", "tmpfs", "-o", "mode=755", "dev", f"{root}/dev")
     for device in filter(lambda name: os.path.exists(f"/dev/{name}"), _DEVICES):
-        path = f"{root}/dev/{device}"
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        with open(path, "w", encoding="ascii"):
-            programs.run("mount", "--bind", f"/dev/{device}", path)
+        # The device still accepts writes, but its owner and mode cannot change.
+        _bind_read_only(f"/dev/{device}", root)
     os.symlink("/proc/self/fd", f"{root}/dev/fd")
     os.mkdir(f"{root}/dev/pts")
     programs.run(
