@@ -270,9 +270,11 @@ def make_directories(plan: Plan) -> None:
         return
     run_as = resolve_identity(plan)
     for managed in plan.folders:
-        os.makedirs(managed.path, exist_ok=True)
+        # With a trailing slash, the kernel would follow a symlink despite O_NOFOLLOW.
+        path = os.path.normpath(managed.path)
+        os.makedirs(path, exist_ok=True)
         # The unit's user may have put a symlink there, to gain another user's directory.
-        descriptor = os.open(managed.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
             os.fchmod(descriptor, managed.mode)
             if (run_as.uid, run_as.gid) != (os.getuid(), os.getgid()):
@@ -312,7 +314,7 @@ def remove_directories(plan: Plan, *, restarts: bool) -> None:
     """Remove the directories that last for one run, ignoring errors."""
     for managed in plan.folders:
         if managed.removed == "always" or (managed.removed == "stop" and not restarts):
-            shutil.rmtree(managed.path, ignore_errors=True)
+            shutil.rmtree(os.path.normpath(managed.path), ignore_errors=True)
 
 
 def directory_variables(plan: Plan) -> dict[str, str]:

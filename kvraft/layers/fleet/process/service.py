@@ -338,6 +338,9 @@ def _managed_directories(values: Values, host: Host) -> Iterator[ManagedDirector
                 raise BackendError(
                     f"{directive}={word}: expected a relative path under {root(host)}"
                 )
+            # An empty name, such as %i outside an instance, would mean all of /run or /etc.
+            if os.path.normpath(word) == ".":
+                continue
             yield ManagedDirectory(
                 f"{root(host)}/{word}", f"{kind.upper()}_DIRECTORY", mode, removed
             )

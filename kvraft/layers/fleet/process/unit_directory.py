@@ -226,9 +226,12 @@ class UnitDirectory:
 
     def is_planned(self) -> bool:
         """True if this release has translated or rejected the unit file."""
-        if self.can_run():
-            return self.plan().format == plan.PLAN_FORMAT
-        return self.read(REJECTION) is not None
+        if not self.can_run():
+            return self.read(REJECTION) is not None
+        stored = self.plan()
+        # Releases before 0.15.0 stored an empty directory name as `/run/` or `/run/.`.
+        may_have_empty_name = any(each.path.endswith(("/", "/.")) for each in stored.folders)
+        return stored.format == plan.PLAN_FORMAT and not may_have_empty_name
 
     def plan(self) -> Plan:
         """Read the unit's plan. Raises FileNotFoundError if there is none."""
