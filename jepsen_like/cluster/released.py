@@ -27,6 +27,7 @@ RELEASES: Final = {
     "0.11.0": "c2526df0",
     "0.12.0": "95761289",
     "0.13.0": "ff34a200",
+    "0.14.0": "bec658d8",
 }
 """The commit of each release, oldest first."""
 WITHOUT_V3: Final = tuple(RELEASES.values())[:3]
