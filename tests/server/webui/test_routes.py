@@ -15,7 +15,8 @@ from tests.server.api.wire import Wire
 from tests.support.raw_http import put, request
 
 BROWSER = b"Accept: text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"
-MAX_SIZE = 200_000
+# This is about twice the size of the UI. It only has to catch a stray file, such as an image.
+MAX_SIZE = 400_000
 
 
 def wire(mode: str) -> Wire:

@@ -11,6 +11,16 @@ const MAX_RETRIES = 5; // each needs another refresh within one round trip
 export const isRefresh = (base, node) =>
   base?.expiration && node?.expiration && base.value === node.value && isText(node.value);
 
+/** Only v3 provides the bytes of a value; v2 and the editor provide text. */
+const bytesOf = ({ bytes, value }) => bytes ?? utf8Bytes(value);
+
+/** Whether a key is as a change would leave it. Null is a missing key, or a deletion. */
+function hasContent(node, content) {
+  if (content === null) return node === null;
+  if (node === null || node.dir) return false;
+  return bytesOf(node) === bytesOf(content);
+}
+
 /** Replace the version `base` of a key, or delete it if `content` is null. */
 export async function changeKey(space, path, base, content, retries = MAX_RETRIES) {
   try {
@@ -19,8 +29,7 @@ export async function changeKey(space, path, base, content, retries = MAX_RETRIE
     if (!error.isConflict) throw error;
     const node = await space.read(path, true);
     // After a lost response, the browser or the user repeats a change that was applied.
-    const bytesOf = (of) => of && (of.dir ?? of.bytes ?? utf8Bytes(of.value));
-    if (bytesOf(node) === bytesOf(content)) return;
+    if (hasContent(node, content)) return;
     if (!retries || !isRefresh(base, node)) throw error;
     await changeKey(space, path, node, content, retries - 1);
   }

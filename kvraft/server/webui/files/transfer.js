@@ -217,13 +217,16 @@ async function writeAll(changes, moves, job) {
       job.report(`${job.written} of ${count(changes.length, "key")} written …`);
     }
   };
+  const directories = changes.filter(({ node }) => node.dir);
   const keys = changes.filter(({ node }) => !node.dir);
-  const [last, first] = [true, false].map((is) =>
-    keys.filter(({ key }) => originals.has(key) === is),
-  );
-  for (const change of changes.filter(({ node }) => node.dir)) await put(change);
-  await each(first, put);
-  for (const change of last.sort((a, b) => a.key.length - b.key.length)) await put(change);
+  const independent = keys.filter(({ key }) => !originals.has(key));
+  const replacingOriginals = keys.filter(({ key }) => originals.has(key));
+  // An original's copy has a shorter path, so this order copies each one before it is replaced.
+  replacingOriginals.sort((a, b) => a.key.length - b.key.length);
+
+  for (const change of directories) await put(change);
+  await each(independent, put);
+  for (const change of replacingOriginals) await put(change);
 }
 
 /** Delete the unchanged originals that have a copy. Once begun, this ignores Cancel. */

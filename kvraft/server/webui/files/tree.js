@@ -86,7 +86,10 @@ export class Tree {
   /** Show the entries that a search has found, or with null the tree again. */
   showResults(entries, keepsPlace) {
     this.#results = entries?.sort((a, b) => (a.name < b.name ? -1 : 1));
-    if (!keepsPlace) [this.list.cursor, this.list.box.scrollTop] = [null, 0];
+    if (!keepsPlace) {
+      this.list.cursor = null;
+      this.list.box.scrollTop = 0;
+    }
     this.update();
   }
 
