@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
+from kvraft.layers.fleet.start_job import StartJob
 
 # This import is for types only. Each unit's supervising process (`process/runner.py`) imports this
 # module, and should not load the parser of unit files.
@@ -28,7 +29,7 @@ class RunState(NamedTuple):
     load: str
     active: str
     sub: str
-    start_job: str = ""  # see `UnitState`
+    start_job: StartJob = StartJob.UNREPORTED
 
     @property
     def at_rest(self) -> bool:

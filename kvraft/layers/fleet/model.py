@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.requirements import TRUE_VALUES, Requirements, expand
+from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import UnitFile
 
 # Users see and type machine IDs abbreviated to this length.
@@ -16,16 +17,6 @@ WEIGHTED: Final = "WEIGHTED"
 """A capability that only kvraft-fleetd reports: whether its engine honors weights."""
 LEAVING: Final = "LEAVING"
 """The capability of a machine that is stopping its units to leave the fleet."""
-
-QUEUED: Final = "queued"
-"""The start of a unit is waiting for other units."""
-START_FAILURES: Final = {
-    "dependency": "a unit that it requires has failed or is not running",
-    "assert": "an assertion in its unit file failed",
-    "timeout": "it timed out",
-    "canceled": "its start was canceled",
-}
-"""systemd's results of a start that no exit status shows, each with its explanation."""
 
 LAB_URL_MARKER: Final = "/kvraft-lab"
 """Appears in the URL of every fleetd of a `kvraft lab`."""
@@ -148,9 +139,7 @@ class UnitState(NamedTuple):
     active: str
     sub: str
     hash: str
-    # A finished unit is `inactive`, but so is one that has not run. For that one, this is `QUEUED`
-    # or a key of `START_FAILURES`. It is "" otherwise, and from daemons that do not report it.
-    start_job: str = ""
+    start_job: StartJob = StartJob.UNREPORTED
 
 
 class Inventory(NamedTuple):

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.model import Inventory, Machine, UnitState
+from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import UnitFile, parse
 
 DEFAULT_KEY_PREFIX: Final = "/_coreos.com/fleet"
@@ -164,8 +165,10 @@ def decode_state(unit: str, text: str) -> UnitState:
     machine_id = text_field(machine, "ID") if isinstance(machine, dict) else ""
     if not machine_id:
         raise InvalidRecord("it has no machine ID")
-    names = ("loadState", "activeState", "subState", "unitHash", "startJob")
-    return UnitState(unit, machine_id, *(text_field(fields, name) for name in names))
+    names = ("loadState", "activeState", "subState", "unitHash")
+    load, active, sub, file_hash = (text_field(fields, name) for name in names)
+    start_job = StartJob.parse(text_field(fields, "startJob"))
+    return UnitState(unit, machine_id, load, active, sub, file_hash, start_job)
 
 
 def encode_inventory(inventory: Inventory) -> str:

@@ -6,6 +6,7 @@ from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState, Machine, UnitState
 from kvraft.layers.fleet.registry_view import RegistryView
+from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import KEYS
 
@@ -150,6 +151,17 @@ def test_records_use_original_fleet_encoding():
     assert records.encode_content(parse("[S]\nA=<b> && c")) == (
         '{"Raw":"[S]\\nA=\\u003cb\\u003e \\u0026\\u0026 c\\n"}'
     )
+
+
+def test_start_job_keeps_its_stored_text():
+    texts = ["queued", "dependency", "assert", "timeout", "canceled"]
+    assert list(StartJob) == ["", *texts]
+    record = records.encode_state(STATE).removesuffix("}") + ',"startJob":"%s"}'
+    for text in texts:
+        assert (
+            records.encode_state(records.decode_state(STATE.unit, record % text)) == record % text
+        )
+    assert records.decode_state(STATE.unit, record % "of-a-later-release") == STATE
 
 
 def test_hash_is_forgotten_with_its_last_unit():

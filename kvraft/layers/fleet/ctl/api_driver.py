@@ -16,6 +16,7 @@ from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
 from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.records import text_field
+from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
 from kvraft.lib.cli.url import Url, encode_form
@@ -268,5 +269,5 @@ def _decode_state(document: Mapping[str, Any]) -> UnitState:
         text_field(document, "systemdActiveState"),
         text_field(document, "systemdSubState"),
         text_field(document, "hash"),
-        text_field(document, "startJob"),
+        StartJob.parse(text_field(document, "startJob")),
     )

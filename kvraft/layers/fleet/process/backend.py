@@ -22,7 +22,6 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from kvraft.layers.fleet import unit_file
 from kvraft.layers.fleet.backend import BAD_UNIT_STATE, NOT_FOUND, BackendError, RunState
-from kvraft.layers.fleet.model import QUEUED
 from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, status_text
 from kvraft.layers.fleet.process.journal import (
     FOLLOW_INTERVAL_S,
@@ -43,6 +42,7 @@ from kvraft.layers.fleet.process.unit_directory import (
     UnitDirectory,
 )
 from kvraft.layers.fleet.requirements import Glob
+from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import UnitFile
 
 # A status ends with this many journal lines, as in systemctl.
@@ -265,14 +265,14 @@ class ProcessBackend:
         return RunState("loaded", active, status_text.sub_state(state), _start_job(status))
 
 
-def _start_job(status: Status) -> str:
-    """Return why an inactive unit has not run; see `UnitState`."""
+def _start_job(status: Status) -> StartJob:
+    """Return why an inactive unit has not run."""
     if status.state is State.WAITING:
-        return QUEUED
+        return StartJob.QUEUED
     if status.result in (Result.DEPENDENCY, Result.ASSERT):
-        return str(status.result)
+        return StartJob(status.result)
     was_canceled = status.result is Result.SUCCESS and status.asked and status.main is None
-    return "canceled" if status.state is State.DEAD and was_canceled else ""
+    return StartJob.CANCELED if status.state is State.DEAD and was_canceled else StartJob.UNREPORTED
 
 
 def _content_hash(text: str) -> str:

@@ -189,9 +189,22 @@ class _Execution:
         self.step = "CAPABILITIES"
         kept = self._plan.capabilities
         if kept is not None:
-            for number in range(_MAX_CAPABILITIES):
-                if number not in kept and LIBC.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
-                    _prctl(_PR_CAPBSET_DROP, number)
+            drop_capabilities(set(range(_MAX_CAPABILITIES)) - set(kept))
+
+
+def drop_capabilities(numbers: Iterable[int]) -> None:
+    """Withhold capabilities from the programs that this process executes. Raises OSError."""
+    header = (ctypes.c_uint32 * 2)(_LINUX_CAPABILITY_VERSION_3, 0)
+    sets = (ctypes.c_uint32 * len(_CAPABILITY_SETS) * 2)()
+    if LIBC.capget(header, sets):
+        raise kernel_error()
+    for number in numbers:
+        if LIBC.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
+            _prctl(_PR_CAPBSET_DROP, number)
+        # The bounding set does not limit inheritable capabilities, which some containers have.
+        sets[number // 32][_CAPABILITY_SETS.index("inheritable")] &= ~(1 << number % 32)
+    if LIBC.capset(header, sets):
+        raise kernel_error()
 
 
 def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:

@@ -13,7 +13,7 @@ from kvraft.layers.fleet.process.values import Values, parse_boolean
 _SYSTEM_PATHS: Final = ("/usr", "/boot", "/efi")
 _HOME_PATHS: Final = ("/home", "/root", "/run/user")
 _KERNEL_PATHS: Final = ("/proc", "/sys", "/dev")
-_TUNABLE_PATHS: Final = (
+TUNABLE_PATHS: Final = (
     "/proc/acpi /proc/asound /proc/bus /proc/fs /proc/irq /proc/latency_stats /proc/mtrr "
     "/proc/scsi /proc/sys /proc/sysrq-trigger /proc/timer_stats /sys"
 ).split()
@@ -78,7 +78,7 @@ def _protection_mounts(values: Values) -> Iterator[Mount]:
             yield Mount(MountKind.READ_ONLY, path, optional=True)
     yield from _home_mounts(values)
     if values.boolean("ProtectKernelTunables"):
-        for path in _TUNABLE_PATHS:
+        for path in TUNABLE_PATHS:
             yield Mount(MountKind.READ_ONLY, path, optional=True)
         yield Mount(MountKind.HIDDEN, "/proc/kcore", optional=True)
     if values.boolean("ProtectControlGroups"):

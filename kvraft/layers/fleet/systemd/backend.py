@@ -21,7 +21,7 @@ from typing import Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
-from kvraft.layers.fleet.model import QUEUED, START_FAILURES
+from kvraft.layers.fleet.start_job import START_FAILURES, StartJob
 from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.program.logs import logger
@@ -106,7 +106,7 @@ class SystemdBackend:
         self._manager = Manager(user, self._record_job_result)
         # systemd keeps no trace of a start that an assertion or a dependency has prevented.
         self._start_jobs: dict[str, str] = {}  # unit -> job
-        self._failed_jobs: dict[str, tuple[str, str]] = {}  # unit -> job and result
+        self._failed_jobs: dict[str, tuple[str, StartJob]] = {}  # unit -> job and result
         self._user = user
         self._change_lock = asyncio.Lock()  # held while the loaded units change
         self._stopping: set[str] = set()  # unloaded, and not yet stopped
@@ -174,17 +174,17 @@ class SystemdBackend:
         }
 
     def _with_start_job(self, name: str, state: RunState, pending_job_type: str) -> RunState:
-        """Add the reason why an inactive unit has not run; see `UnitState`."""
+        """Add the reason why an inactive unit has not run."""
         if (state.load, state.active) != ("loaded", "inactive"):
             return state
         if pending_job_type == "start":
-            return state._replace(start_job=QUEUED)
-        job, result = self._failed_jobs.get(name, ("", ""))
-        return state._replace(start_job=result if job == self._start_jobs.get(name) else "")
+            return state._replace(start_job=StartJob.QUEUED)
+        job, result = self._failed_jobs.get(name, ("", StartJob.UNREPORTED))
+        return state._replace(start_job=result) if job == self._start_jobs.get(name) else state
 
     def _record_job_result(self, job: str, name: str, result: str) -> None:
         if result in START_FAILURES and self._start_jobs.get(name) in ("", job):
-            self._failed_jobs[name] = job, result
+            self._failed_jobs[name] = job, StartJob(result)
 
     async def unchanged_for_s(self, name: str) -> float:
         return time.monotonic() - await last_change_s(name, self._user)

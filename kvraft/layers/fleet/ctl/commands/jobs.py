@@ -28,14 +28,8 @@ from kvraft.layers.fleet.ctl.polling import (
 )
 from kvraft.layers.fleet.ctl.submission import UNCHANGED, Submission, new_files, read_with_templates
 from kvraft.layers.fleet.ctl.unit_output import SIGNAL_EXIT_BASE, OutputReader
-from kvraft.layers.fleet.model import (
-    QUEUED,
-    SHORT_ID_LENGTH,
-    START_FAILURES,
-    DesiredState,
-    Fleet,
-    Unit,
-)
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit
+from kvraft.layers.fleet.start_job import START_FAILURES, StartJob
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
@@ -303,7 +297,7 @@ def _has_ended(fleet: Fleet, name: str) -> bool:
         return False
     state = fleet.states[name, unit.target]
     is_over = state.active in ("inactive", "failed") or state.sub == "exited"
-    return is_over and state.start_job != QUEUED
+    return is_over and state.start_job != StartJob.QUEUED
 
 
 def _is_queued(context: Context, unit: Unit) -> bool:
@@ -325,7 +319,10 @@ def _failure_reason(fleet: Fleet, unit: Unit, status: str) -> str:
     # concerns the stop, and not the job.
     if _STOP_COMMAND.search(status) and not unit.file.values("Service", "RuntimeMaxSec"):
         result = ""
-    return START_FAILURES.get(fleet.states[unit.name, unit.target].start_job or result, "")
+    start_job = fleet.states[unit.name, unit.target].start_job
+    if start_job == StartJob.UNREPORTED:
+        start_job = StartJob.parse(result)
+    return START_FAILURES.get(start_job, "")
 
 
 def _interruption(initial: Fleet, fleet: Fleet, unit: Unit, status: str) -> str:
