@@ -435,6 +435,9 @@ class DiskFiles:
     def open_dir(self, path: str) -> int:
         return self._handle(Inode())
 
+    def remove_in(self, handle: int, name: str) -> None:
+        """There are no mounts, so a directory that is gone has no files."""
+
     def is_gone(self, path: str, handle: int) -> bool:
         """No other process can replace the file, so it is enough that it exists."""
         return not self.exists(path)

@@ -73,7 +73,6 @@ class NodeSettings(NamedTuple):
     """
 
     server: ServerSettings
-    in_memory: bool  # there is no data directory
     election_ticks: int
     network: MemoryNetwork | None
     clock: Clock | None
@@ -128,7 +127,9 @@ def validate(given: NodeArguments) -> NodeSettings:
         "ui": given.ui,
         "enable_v3": str(bool(given.enable_v3)),
     }
-    server = parse_options(texts)._replace(snapshot_count=given.snapshot_count)
+    server = parse_options(texts)._replace(
+        snapshot_count=given.snapshot_count, in_memory=given.data_dir is None
+    )
     if "initial_cluster" not in texts:
         server = server._replace(initial_cluster=members)
     if not has_peer_port:
@@ -143,7 +144,7 @@ def validate(given: NodeArguments) -> NodeSettings:
         tick_ms = given.tick_ms or (DEFAULT_TICK_MS if given.network is None else MEMORY_TICK_MS)
         election_ticks = given.election_ticks
         server = server._replace(heartbeat_ms=tick_ms, election_ms=tick_ms * election_ticks)
-    return NodeSettings(server, given.data_dir is None, election_ticks, given.network, given.clock)
+    return NodeSettings(server, election_ticks, given.network, given.clock)
 
 
 def _check_own_arguments(given: NodeArguments) -> None:

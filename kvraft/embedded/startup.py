@@ -190,7 +190,7 @@ class NodeStarter:
         """Whether the last start had `join` and no data."""
         self.has_placeholder = False
         """Whether the last start found a single member that was created without a peer URL."""
-        self.memory = MemoryFiles() if settings.in_memory else None
+        self.memory = MemoryFiles() if settings.server.in_memory else None
         # `Cluster` gives its nodes a placeholder, also if they will use sockets.
         name, members = settings.server.name, settings.server.initial_cluster
         self._is_in_cluster = memory_peer_url(name) in members.get(name, ())

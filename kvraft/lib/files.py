@@ -116,7 +116,10 @@ class Files(FileReader, Protocol):
         """Bytes an unprivileged process may still write to the file system of `path`."""
 
     def open_dir(self, path: str) -> int:
-        """Open a directory and return its handle, for later calls of `is_gone`."""
+        """Open a directory and return its handle, for `is_gone` and `remove_in`."""
+
+    def remove_in(self, handle: int, name: str) -> None:
+        """Durably remove a file, if it exists, from an open directory that `is_gone`."""
 
     def is_gone(self, path: str, handle: int) -> bool:
         """Whether the path definitely no longer refers to the file that `handle` has open.
@@ -194,15 +197,19 @@ class PosixFiles:
         os.mkdir(path, DIRECTORY_MODE)
 
     def sync_dir(self, path: str) -> bool:
-        handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        handle = self.open_dir(path)
+        try:
+            return self._sync_open_dir(handle)
+        finally:
+            os.close(handle)
+
+    def _sync_open_dir(self, handle: int) -> bool:
         try:
             system.sync_file(handle)
         except OSError as error:
             if error.errno in _NO_DIRECTORY_SYNC:
                 return False
             raise
-        finally:
-            os.close(handle)
         return True
 
     def list_dir(self, path: str) -> list[str]:
@@ -242,6 +249,11 @@ class PosixFiles:
 
     def open_dir(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+
+    def remove_in(self, handle: int, name: str) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(name, dir_fd=handle)
+            self._sync_open_dir(handle)
 
     def is_gone(self, path: str, handle: int) -> bool:
         # An open file keeps its inode number, even on file systems that synthesize them.

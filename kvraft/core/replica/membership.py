@@ -158,6 +158,11 @@ def has_removals(records: Mapping[bytes, bytes]) -> bool:
     return any(name.startswith(_REMOVED) for name in records)
 
 
+def has_published(member: int, get_record: Callable[[bytes], bytes | None]) -> bool:
+    """True if the member has written its own record. The leader's presumed record has no name."""
+    return "name" in _published(member, get_record)
+
+
 def members_without_v3(
     members: Iterable[int], get_record: Callable[[bytes], bytes | None]
 ) -> list[int]:

@@ -116,6 +116,9 @@ class MemoryFiles:
         self._require_directory(path)
         return self._handle(bytearray())
 
+    def remove_in(self, handle: int, name: str) -> None:
+        """There are no mounts, so a directory that is gone has no files."""
+
     def is_gone(self, path: str, handle: int) -> bool:
         return not self.exists(path)
 

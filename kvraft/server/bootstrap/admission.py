@@ -126,7 +126,9 @@ async def _registered(settings: ServerSettings, context: ContextSource) -> Joine
     """Find the entry that `member add` has made for this member, which needs no password."""
     if settings.initial_cluster_state == "existing" and settings.name in settings.initial_cluster:
         with suppress(JoinError):
-            return await running_cluster.join(settings.initial_cluster, settings.name, context)
+            return await running_cluster.join(
+                settings.initial_cluster, settings.name, context, in_memory=settings.in_memory
+            )
     return None
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import posixpath
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -36,12 +36,13 @@ from kvraft.server.bootstrap.initial_members import with_initial_members
 from kvraft.server.bootstrap.retention import RETENTION_ADVICE, retained_snapshots
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterator
 
     from kvraft.core.raft.entry import Entry, HardState
     from kvraft.core.storage import Files, Identity
     from kvraft.server.api.service import Service
     from kvraft.server.bootstrap.rendezvous import PeerSockets
+    from kvraft.server.bootstrap.running_cluster import JoinedCluster
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource
 
@@ -62,6 +63,7 @@ _LEFTOVER_FLAG = (
 )
 
 _PEER_URL_FLAGS = frozenset({"initial-advertise-peer-urls", "peer-addr"})
+_BOOTSTRAP_FILES: Final = (process_kind.SEED_FILE, process_kind.RECEIPT_FILE)
 
 _log = logs.logger("etcdserver")
 
@@ -128,10 +130,8 @@ async def _open(
         found = await _reopen(files, settings)
     elif settings.force_new_cluster:
         raise start_refused(_NOTHING_TO_FORCE % settings.data_dir, "etcdserver")
-    elif settings.initial_cluster_state == "new" and not settings.join:
-        found = await _create_cluster(files, settings, context)
     else:
-        found = await _join(files, settings, context, peer_sockets)
+        found = await _create_member(files, settings, context, peer_sockets)
     storage, recovered, store, initial_member_ids, known_members, follow_up = found
     for remark in storage.remarks:
         _log.warning("%s", remark)
@@ -164,7 +164,7 @@ def _with_own_urls(settings: ServerSettings, opened: OpenedMember) -> OpenedMemb
 
 def delete_bootstrap_files(files: Files, data_dir: str) -> None:
     """Ensure that a member that loses its log cannot bootstrap with the same ID again."""
-    for name in (process_kind.SEED_FILE, process_kind.RECEIPT_FILE):
+    for name in _BOOTSTRAP_FILES:
         path = posixpath.join(data_dir, name)
         with disk_errors(path):
             if files.exists(path):
@@ -417,10 +417,52 @@ def _warn_about_unlisted_members(
 # --- a new member ---------------------------------------------------------------------------
 
 
-async def _create_cluster(
-    files: Files, settings: ServerSettings, context: ContextSource
+async def _create_member(
+    files: Files, settings: ServerSettings, context: ContextSource, peer_sockets: PeerSockets
 ) -> _OpenedStorage:
-    """Bootstrap a member of a new cluster, unless its peers have seen it before."""
+    """Wait for a cluster, and create the data of a new member."""
+    cluster: replica_builder.NewCluster | JoinedCluster
+    with _deleting_covered_files(files, settings.data_dir):
+        if settings.initial_cluster_state == "new" and not settings.join:
+            settings, cluster = await _find_new_cluster(files, settings, context)
+        else:
+            settings = settings if settings.join else await _joining_settings(settings)
+            cluster = await _join(files, settings, context, peer_sockets)
+    if isinstance(cluster, replica_builder.NewCluster):
+        return _bootstrap(files, settings, cluster)
+    follow_up = None
+    if settings.join:
+        from kvraft.server.bootstrap import admission
+
+        follow_up = partial(admission.release_name, settings, cluster.identity.member_id)
+    # The log is empty, and the leader fills it.
+    storage = _create_storage(files, settings, cluster.identity, [], NO_STATE)
+    recovered = Recovered(cluster.identity, NO_STATE, None, [], [])
+    return _OpenedStorage(storage, recovered, Store(), (), cluster.members, follow_up)
+
+
+@contextmanager
+def _deleting_covered_files(files: Files, data_dir: str) -> Iterator[None]:
+    """Delete the bootstrap files beneath a disk that is mounted during a successful wait.
+
+    They would let the member start empty under its ID whenever that disk is late again.
+    """
+    with disk_errors(data_dir):
+        handle = files.open_dir(data_dir)
+    try:
+        yield
+        with disk_errors(data_dir):
+            if files.is_gone(data_dir, handle):
+                for name in _BOOTSTRAP_FILES:
+                    files.remove_in(handle, name)
+    finally:
+        files.close(handle)
+
+
+async def _find_new_cluster(
+    files: Files, settings: ServerSettings, context: ContextSource
+) -> tuple[ServerSettings, replica_builder.NewCluster]:
+    """Find the initial members. Raises StartRefused if a peer has seen this member before."""
     receipt = Receipt(files, settings.data_dir)
     try:
         settings = await with_initial_members(settings, receipt)
@@ -442,11 +484,13 @@ async def _create_cluster(
     if others:
         from kvraft.server.bootstrap import running_cluster
 
-        if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
+        if seen := await running_cluster.already_bootstrapped(
+            own_id, others, probe_s, context, in_memory=settings.in_memory
+        ):
             # Otherwise the receipt would admit another attempt while the peers are down.
             delete_bootstrap_files(files, settings.data_dir)
             raise start_refused(str(seen.data_lost(own_id)))
-    return _bootstrap(files, settings, cluster)
+    return settings, cluster
 
 
 def _bootstrap(
@@ -460,27 +504,21 @@ def _bootstrap(
 
 async def _join(
     files: Files, settings: ServerSettings, context: ContextSource, peer_sockets: PeerSockets
-) -> _OpenedStorage:
-    """Join a running cluster with an empty log, which the leader fills; or see `rendezvous.py`."""
+) -> replica_builder.NewCluster | JoinedCluster:
+    """Get an identity from a running cluster; or see `rendezvous.py`."""
     from kvraft.server.bootstrap import running_cluster
 
-    follow_up = None
     try:
         if settings.join:
             from kvraft.server.bootstrap import admission, rendezvous  # loads a client
 
             if may_bootstrap(settings):
                 await asyncio.to_thread(server_settings.check_new_cluster, settings)
-                met = await rendezvous.meet(files, settings, context, peer_sockets)
-                if isinstance(met, replica_builder.NewCluster):
-                    return _bootstrap(files, settings, met)
-                joined = met
-            else:
-                joined = await admission.admit(settings, context)
-            follow_up = partial(admission.release_name, settings, joined.identity.member_id)
-        else:
-            settings = await _joining_settings(settings)
-            joined = await running_cluster.join(settings.initial_cluster, settings.name, context)
+                return await rendezvous.meet(files, settings, context, peer_sockets)
+            return await admission.admit(settings, context)
+        return await running_cluster.join(
+            settings.initial_cluster, settings.name, context, in_memory=settings.in_memory
+        )
     except running_cluster.RemovedError as error:
         running_cluster.log_removal()
         raise StartRefused(code=0) from error
@@ -488,9 +526,6 @@ async def _join(
         if not settings.join:
             _log.warning(running_cluster.NO_DATA_ADVICE)
         raise start_refused(str(error)) from error
-    storage = _create_storage(files, settings, joined.identity, [], NO_STATE)
-    recovered = Recovered(joined.identity, NO_STATE, None, [], [])
-    return _OpenedStorage(storage, recovered, Store(), (), joined.members, follow_up)
 
 
 def may_bootstrap(settings: ServerSettings) -> bool:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 MAX_HEADER_BYTES: Final = 1 << 16
 
 CALLERS_PATH: Final = "/raft/callers"
-"""The members that have connected to this one since it started; not in etcd."""
+"""The members that have connected since this one started, or have ever published themselves."""
 LEADER_PATH: Final = "/raft/leader"
 """The leader that a member follows and, since 0.7.0, the end of its log."""
 REPORT_PATH: Final = "/raft/report"

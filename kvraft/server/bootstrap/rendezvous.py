@@ -225,16 +225,15 @@ def obstacles(settings: ServerSettings, responses: Responses) -> list[str]:
 
 def _chosen_ids(responses: Responses, own: Proposal) -> dict[str, int]:
     """Return the IDs with which the founder has bootstrapped, if they include this process's."""
-    for remote in responses.values():
-        if isinstance(remote, RemoteCluster):
-            chosen = {member.name: member.id for member in remote.members}
-            unchanged = ids.cluster_id(chosen.values()) == remote.cluster_id
-            if (
-                unchanged
-                and chosen.keys() == responses.keys()
-                and chosen[own.name] == own.member_id
-            ):
-                return chosen
+    remotes = [one for one in responses.values() if isinstance(one, RemoteCluster)]
+    # A copy of the seed, such as in a disk image, may have outlived the member's data.
+    if any(remote.has_seen(own.member_id) for remote in remotes):
+        return {}
+    for remote in remotes:
+        chosen = {member.name: member.id for member in remote.members}
+        unchanged = ids.cluster_id(chosen.values()) == remote.cluster_id
+        if unchanged and chosen.keys() == responses.keys() and chosen[own.name] == own.member_id:
+            return chosen
     return {}
 
 

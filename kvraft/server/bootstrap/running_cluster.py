@@ -79,18 +79,29 @@ class RemoteCluster(NamedTuple):
     """A member's view of its cluster; `version` is None until it is decided.
 
     `callers` has the IDs of the members that have connected to it since it started; None for an
-    etcd member, which does not report them.
+    etcd member, which does not report them. `published` has the members that have published their
+    names in its log; releases before 0.15.0 report none.
     """
 
     cluster_id: int
     members: tuple[MemberInfo, ...]
     version: str | None
     callers: frozenset[int] | None = frozenset()
+    published: frozenset[int] = frozenset()
 
-    def has_seen(self, member_id: int) -> bool:
-        """Whether this member has taken part: it has published client URLs, or has connected."""
-        own = next((one for one in self.members if one.id == member_id), None)
-        return own is not None and (bool(own.client_urls) or member_id in (self.callers or ()))
+    def has_run(self, member_id: int, *, in_memory: bool = False) -> bool:
+        """Whether the log shows that this member has run.
+
+        A member `in_memory` always returns empty, which it may do if it has no client URLs.
+        """
+        has_client_urls = any(one.id == member_id and one.client_urls for one in self.members)
+        return has_client_urls or (member_id in self.published and not in_memory)
+
+    def has_seen(self, member_id: int, *, in_memory: bool = False) -> bool:
+        """Whether this member has taken part: it has run, or has connected."""
+        is_listed = any(one.id == member_id for one in self.members)
+        has_connected = is_listed and member_id in (self.callers or ())
+        return has_connected or self.has_run(member_id, in_memory=in_memory)
 
     def client_urls(self, without: int = 0) -> list[str]:
         """Return the client URLs of all members, except the one with the ID `without`."""
@@ -98,13 +109,18 @@ class RemoteCluster(NamedTuple):
 
     def data_lost(self, member_id: int) -> JoinError:
         """Build the error for a member that has run before, but has no data."""
-        own, urls = format_id(member_id), ",".join(self.client_urls(member_id)) or "CLIENT-URL"
+        own, urls = format_id(member_id), ",".join(self.client_urls(member_id))
         if self.callers is None:
             return JoinError(f"member {own} has already been bootstrapped by etcd. {_ETCD_CLUSTER}")
+        remedy = (
+            f"start it with `--join {urls}` instead of --initial-cluster or --discovery-srv"
+            if urls
+            else "remove it and add it again (remove_member and add_member of another node's"
+            " client(), or kvraftctl member), and start it with --initial-cluster-state existing"
+        )
         return JoinError(
             f"member {own} has already been bootstrapped, but its data directory is empty; correct"
-            f" --data-dir or, if the data is lost, replace the member: start it with"
-            f" `--join {urls}` instead of --initial-cluster or --discovery-srv"
+            f" --data-dir or, if the data is lost, replace the member: {remedy}"
         )
 
 
@@ -123,17 +139,30 @@ async def fetch_members(
 
 
 async def already_bootstrapped(
-    own_id: int, urls: Iterable[str], timeout_s: float, context: ContextSource | None
+    own_id: int,
+    urls: Iterable[str],
+    timeout_s: float,
+    context: ContextSource | None,
+    *,
+    in_memory: bool = False,
 ) -> RemoteCluster | None:
-    """Return the response of a peer that has seen a member with this ID take part, if any.
+    """Return the response of a peer that has seen a member with this ID take part, if any."""
+    views = await _query_all(urls, timeout_s, context)
+    return next((view for view in views if view.has_seen(own_id, in_memory=in_memory)), None)
 
-    Any peer may lag, so one peer's evidence suffices. All are queried concurrently: a peer that is
-    down refuses the connection immediately, and only an unresponsive one takes the whole timeout.
+
+async def _query_all(
+    urls: Iterable[str], timeout_s: float, context: ContextSource | None
+) -> list[RemoteCluster]:
+    """Return the view of every peer that responds, because any single peer may lag.
+
+    All are queried concurrently: a peer that is down refuses the connection immediately, and only
+    an unresponsive one takes the whole timeout.
     """
     responses = await asyncio.gather(
         *(query_peer(url, timeout_s, context) for url in sorted(set(urls)))
     )
-    return next((found for found in responses if found and found.has_seen(own_id)), None)
+    return [found for found in responses if found]
 
 
 class JoinedCluster(NamedTuple):
@@ -148,13 +177,20 @@ def other_urls(initial_cluster: Mapping[str, Sequence[str]], own_name: str) -> l
 
 
 async def join(
-    initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
+    initial_cluster: Mapping[str, Sequence[str]],
+    own_name: str,
+    context: ContextSource | None,
+    *,
+    in_memory: bool = False,
 ) -> JoinedCluster:
     """Get this member's identity from the cluster that it was added to. Raises JoinError."""
     remote, own = await _find_own_member(initial_cluster, own_name, context)
-    if own.client_urls:
-        # It has run before: votes and entries that others rely on were lost with its disk.
-        raise remote.data_lost(own.id)
+    others = [url for one in remote.members if one.id != own.id for url in one.peer_urls]
+    for view in (remote, *await _query_all(others, limits.BOOTSTRAP_PROBE_S, context)):
+        # A connection is no evidence here, because `--check` and an interrupted join make one too.
+        if view.has_run(own.id, in_memory=in_memory):
+            # Votes and entries that others rely on were lost with its disk.
+            raise view.data_lost(own.id)
     require_compatible(remote)
     await _require_not_removed(remote, own.id, context)
     return JoinedCluster(Identity(own.id, remote.cluster_id), remote.members)
@@ -284,20 +320,26 @@ async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteClu
     version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
     try:
         called = await fetch(url, CALLERS_PATH, context, limits.MAX_MEMBERS_BYTES)
-        callers = read_callers(called.body)
+        callers, published = read_callers(called.body)
     except NotServed:
-        callers = None
+        callers, published = None, frozenset()
     members = read_members(listed.body)
-    return RemoteCluster(parse_id(listed.cluster_id), members, read_version(version.body), callers)
+    return RemoteCluster(
+        parse_id(listed.cluster_id), members, read_version(version.body), callers, published
+    )
 
 
-def read_callers(body: bytes) -> frozenset[int]:
-    """Parse the member IDs in the `CALLERS_PATH` document. Raises ValueError or IdError."""
+def read_callers(body: bytes) -> tuple[frozenset[int], frozenset[int]]:
+    """Parse the callers and the published members at `CALLERS_PATH`. Raises ValueError."""
     document = json.loads(body)
-    callers = document.get("callers") if isinstance(document, dict) else None
-    if not isinstance(callers, list) or not all(isinstance(one, str) for one in callers):
+    fields = document if isinstance(document, dict) else {}
+    return _read_ids(fields.get("callers")), _read_ids(fields.get("published", []))
+
+
+def _read_ids(value: object) -> frozenset[int]:
+    if not isinstance(value, list) or not all(isinstance(one, str) for one in value):
         raise ValueError("the response is not a list of member IDs")
-    return frozenset(parse_id(one) for one in callers)
+    return frozenset(parse_id(one) for one in value)
 
 
 def read_version(body: bytes) -> str | None:

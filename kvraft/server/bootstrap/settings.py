@@ -168,6 +168,7 @@ class ServerSettings(NamedTuple):
     min_quota_bytes: int = 0
     disable_v2: bool = False  # see `api.v2_gate`
     member_max_behind_s: int = 0
+    in_memory: bool = False  # a `Node` without a data directory
 
     @property
     def required_files(self) -> tuple[int, int]:

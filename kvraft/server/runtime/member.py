@@ -534,7 +534,12 @@ class Member:
             return Document("application/json", json.dumps(version, separators=(",", ":")).encode())
 
         if path == CALLERS_PATH:
-            body = json.dumps({"callers": [format_id(member) for member in sorted(self._callers)]})
+            members_by_id, get_record = self._replica.members, self._replica.store.get_record
+            callers = [format_id(one) for one in sorted(self._callers)]
+            published = [
+                format_id(one) for one in members_by_id if membership.has_published(one, get_record)
+            ]
+            body = json.dumps({"callers": callers, "published": published})
             return Document("application/json", body.encode())
 
         if path == LEADER_PATH:

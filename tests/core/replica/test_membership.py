@@ -49,6 +49,15 @@ def test_members_are_sorted_by_id_and_initially_have_no_client_urls() -> None:
     assert list(members.items()) == [(TWO.id, TWO), (ONE.id, ONE._replace(client_urls=()))]
 
 
+def test_only_a_members_own_record_counts_as_published() -> None:
+    store = joined(ONE, TWO)
+    store.apply(membership.presumed_v3_record(ONE.id))
+    assert not membership.has_published(ONE.id, store.get_record)
+    store.apply(membership.publish_record(ONE._replace(name="", client_urls=())))
+    assert membership.has_published(ONE.id, store.get_record)
+    assert not membership.has_published(TWO.id, store.get_record)
+
+
 def test_publishing_sets_name_and_client_urls() -> None:
     store = joined(ONE, TWO)
     store.apply(membership.publish_record(ONE))

@@ -41,6 +41,7 @@ class FakePeer(Scripted):
         self.version = "2.3.0"
         self.stream = UPGRADE_RESPONSE
         self.callers = []
+        self.published = None  # as in releases before 0.15.0
         self.unresponsive = False
         self.is_kvraft = True
         self.raw = None
@@ -64,6 +65,8 @@ class FakePeer(Scripted):
             document = self.members
         elif seen.target == CALLERS_PATH:
             document = {"callers": self.callers}
+            if self.published is not None:
+                document["published"] = self.published
         return http_response(
             200, document if self.raw is None else self.raw, X_Etcd_Cluster_Id="c1"
         )
@@ -128,6 +131,24 @@ async def test_join_error_names_the_cause(peer, change, text):
     change(peer)
     with pytest.raises(JoinError, match=text):
         await running_cluster.join(flags(peer.url), "own", None)
+
+
+@pytest.mark.parametrize("knowing", [0, 1])
+async def test_any_peer_that_has_its_record_keeps_an_empty_member_on_disk_out(peer, knowing):
+    async with FakePeer() as other:
+        other.members = peer.members = [*peer.members, {"id": 7, "peerURLs": [other.url]}]
+        sorted([peer, other], key=lambda one: one.url)[knowing].published = [f"{2**63:x}"]
+        cluster, urls = {**flags(peer.url), "b": (other.url,)}, [peer.url, other.url]
+        with pytest.raises(JoinError, match="has already been bootstrapped"):
+            await running_cluster.join(cluster, "own", None)
+        assert await already_bootstrapped(2**63, urls, 5, None)
+        assert await running_cluster.join(cluster, "own", None, in_memory=True)
+        assert not await already_bootstrapped(2**63, urls, 5, None, in_memory=True)
+
+
+async def test_added_member_that_has_only_connected_may_join(peer):
+    peer.callers, peer.published = [f"{2**63:x}"], ["5"]
+    assert (await running_cluster.join(flags(peer.url), "own", None)).identity == (2**63, CLUSTER)
 
 
 async def test_taking_the_place_of_an_etcd_member_suggests_a_restore(peer):
