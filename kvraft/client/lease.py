@@ -57,7 +57,14 @@ log = logging.getLogger(__name__)
 class _LeasedKey:
     """One key of a lease: our version of it, and the earliest time at which it can expire."""
 
-    __slots__ = ("deadline_s", "refresh_task", "node", "index_unknown", "unconfirmed")
+    __slots__ = (
+        "deadline_s",
+        "refresh_task",
+        "node",
+        "index_unknown",
+        "unconfirmed",
+        "unanswered_index",
+    )
 
     def __init__(self, node: KeyNode, deadline_s: float) -> None:
         self.node = node
@@ -67,6 +74,9 @@ class _LeasedKey:
         self.index_unknown = False
         # These are the values of our writes since the last refresh that may have replaced the key.
         self.unconfirmed: list[str] = []
+        # This is the `prev_index` of the last refresh without a response. That refresh can still be
+        # applied as long as the key has this index.
+        self.unanswered_index = 0
         self.refresh_task: asyncio.Task[None] | None = None
 
     def cancel_refresh(self) -> None:
@@ -103,6 +113,8 @@ class Lease:
         self._clock = clock_for(operations, clock)
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._keys: dict[str, _LeasedKey] = {}
+        # Each revocation in progress has an event that is set at its end.
+        self._revocations: list[asyncio.Event] = []
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
         # The client replaces `_key_owners` with its own, so closing the client revokes this lease.
         self._key_owners = KeyOwners()
@@ -184,6 +196,8 @@ class Lease:
 
     async def _revoke(self, tries_all: bool) -> None:
         reject_fork(self._pid)
+        ended = asyncio.Event()
+        self._revocations.append(ended)
         leased = [self._stop_refreshing(key) for key in self.keys]
         tasks = [asyncio.create_task(self._remove(one)) for one in leased if one is not None]
         try:
@@ -194,6 +208,9 @@ class Lease:
         finally:
             for task in tasks:
                 task.cancel()
+            ended.set()
+            self._revocations.remove(ended)
+            self._unregister_if_idle()
         for result in results:
             if isinstance(result, BaseException):
                 raise result
@@ -222,13 +239,22 @@ class Lease:
     def _close(self) -> Awaitable[None]:
         """Mark all keys as lost, and delete them; see `KeyOwner`."""
         self.lost_keys.update(dict.fromkeys(self._keys, "the client was closed"))
-        self.lost.set()
+        if self.lost_keys:
+            self.lost.set()
         return self._revoke_with_timeout()
 
     async def _revoke_with_timeout(self) -> None:
         # After a timeout, the remaining keys are left to expire.
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._revoke_or_warn(), RELEASE_TIMEOUT_S)
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+                await self._revoke_or_warn()
+                # A task that is just leaving the block still needs the client for its deletes.
+                while self._revocations:
+                    await self._revocations[0].wait()
+
+    def _unregister_if_idle(self) -> None:
+        if not self._keys and not self._revocations:
+            self._key_owners.discard(self)
 
     # --- one key --------------------------------------------------------------------------------
 
@@ -295,8 +321,7 @@ class Lease:
     def _stop_refreshing(self, key: str) -> _LeasedKey | None:
         """Remove a key from the lease and return its state; None if it is not leased."""
         leased = self._keys.pop(key, None)
-        if not self._keys:
-            self._key_owners.discard(self)
+        self._unregister_if_idle()
         if leased is not None:
             leased.cancel_refresh()
         return leased
@@ -319,12 +344,18 @@ class Lease:
     async def _remove(self, leased: _LeasedKey) -> None:
         """Delete a key unless another client has written it."""
         async with self._request_slots, hedging(None, is_urgent=False):
-            if leased.index_unknown and not await self._is_still_ours(leased):
-                return
-            with contextlib.suppress(KeyNotFound, CompareFailed):
-                await self._operations.compare_and_delete(
-                    leased.node.key, prev_index=leased.node.modified_index
-                )
+            while not leased.index_unknown or await self._is_still_ours(leased):
+                index = leased.node.modified_index
+                try:
+                    with contextlib.suppress(KeyNotFound):
+                        await self._operations.compare_and_delete(leased.node.key, prev_index=index)
+                    return
+                except CompareFailed:
+                    # A successor's `adopt` looks like a refresh of ours. So retry only if a write
+                    # of ours can have overtaken the delete.
+                    if index != leased.unanswered_index and not leased.unconfirmed:
+                        return
+                    leased.index_unknown = True
 
     async def _refresh(self, leased: _LeasedKey) -> bool:
         """Try once to refresh a key, and return whether that succeeded. Detects a lost key."""
@@ -336,9 +367,12 @@ class Lease:
                     return False
                 sent_s = self._clock()
                 leased.index_unknown = True
-                result = await self._operations.refresh(
-                    key, self.ttl, prev_index=leased.node.modified_index
-                )
+                index = leased.node.modified_index
+                try:
+                    result = await self._operations.refresh(key, self.ttl, prev_index=index)
+                except (OutcomeUnknown, asyncio.CancelledError):
+                    leased.unanswered_index = index
+                    raise
         except KeyNotFound:
             self._mark_lost(leased, "it has expired or was deleted")
         except CompareFailed:
@@ -383,8 +417,7 @@ class Lease:
         key = leased.node.key
         if self._keys.get(key) is leased:
             del self._keys[key]
-            if not self._keys:
-                self._key_owners.discard(self)
+            self._unregister_if_idle()
             self.lost_keys[key] = reason
             self._lost_values[key] = leased.node.value or ""
             self.lost.set()

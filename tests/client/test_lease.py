@@ -317,3 +317,57 @@ async def test_set_from_another_loop_fails_and_the_key_stays_leased() -> None:
             pool.submit(asyncio.run, lease.set("/a", "2")).result()
         await asyncio.sleep(3 * TTL)
         assert (await keys.get("/a")).value == "1"
+
+
+def before_first_delete(keys, write):
+    original = keys.compare_and_delete
+
+    async def overtaken(key, **conditions):
+        keys.compare_and_delete = original
+        await write()
+        return await original(key, **conditions)
+
+    keys.compare_and_delete = overtaken
+
+
+@pytest.mark.parametrize("exit_s", [10.5, 12], ids=["during-refresh", "after-its-timeout"])
+async def test_key_is_deleted_although_a_late_refresh_overtakes_the_delete(exit_s):
+    keys = FakeKeys({1: Fault.LATE})
+    before_first_delete(keys, keys.settle)
+    async with lease_on(keys, 30) as lease:
+        await lease.set("/s/a", "1")
+        await asyncio.sleep(exit_s)
+    assert keys.keys("/s") == []
+
+
+async def test_key_is_deleted_although_a_late_set_overtakes_the_delete():
+    keys = FakeKeys({1: Fault.LATE})
+    before_first_delete(keys, keys.settle)
+    async with lease_on(keys, 30) as lease:
+        await lease.set("/s/a", "old")
+        with pytest.raises(ClientError):
+            await lease.set("/s/a", "late")
+    assert keys.keys("/s") == []
+
+
+@pytest.mark.parametrize("faults", [{}, {1: Fault.REFUSED}, {1: Fault.UNANSWERED}])
+async def test_adopted_key_stays_if_no_refresh_of_ours_can_still_arrive(faults):
+    keys = FakeKeys(faults)
+    before_first_delete(keys, lambda: keys.refresh("/s/a", 30))
+    async with lease_on(keys, 30) as lease:
+        await lease.set("/s/a", "1")
+        await asyncio.sleep(12)
+    assert keys.keys("/s") == ["/s/a"]
+
+
+async def test_closing_the_client_waits_for_a_revocation_in_progress():
+    keys = FakeKeys({1: Fault.SLOW})
+    lease = keys.lease(30)
+    await lease.set("/s/a", "1")
+    revocation = asyncio.create_task(lease.revoke())
+    await asyncio.sleep(0.1)
+    await keys._key_owners.close()
+    assert keys.keys("/s") == []
+    assert not keys._key_owners.any_active
+    assert not lease.lost.is_set()
+    await revocation
