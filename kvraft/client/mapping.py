@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import json
 import os
-from collections.abc import Awaitable, ItemsView, Iterator, Mapping
+from collections.abc import Awaitable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any, Final, Self
 
 from kvraft.client.errors import (
@@ -19,10 +19,12 @@ from kvraft.client.errors import (
     KeyExists,
     KeyNotFound,
     MappingTimeout,
+    ReadFailed,
     fork_error_text,
 )
 from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
+from kvraft.client.refresher import RETRY_PAUSE_S
 from kvraft.client.tree import Tree
 from kvraft.client.watcher import limit_initial_read, resync_on_reconnect
 
@@ -32,6 +34,20 @@ WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
 # A load that continues past its timeout (see `_may_queue`) checks at this interval whether its
 # watch reports an error, and gives up if so.
 QUEUED_CHECK_S: Final = 0.25
+
+
+class _LiveValues(ValuesView[Any]):
+    """A view that skips the values that are deleted during an iteration."""
+
+    _mapping: Mapping[str, Any]
+
+    def __iter__(self) -> Iterator[Any]:
+        for name in self._mapping:
+            with contextlib.suppress(KeyError):
+                yield self._mapping[name]
+
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)
 
 
 class SharedMapping(Mapping[str, Any]):
@@ -102,16 +118,28 @@ class SharedMapping(Mapping[str, Any]):
     async def setdefault(self, name: str, default: Any = None) -> Any:
         """Return the value, first writing `default` if there is none; atomic across clients."""
         key, text = self._encode(name, default)
-        try:
-            result = await self._show(self._operations.create(key, text))
-        except KeyExists:
-            result = await self._show(self._operations.get(key, quorum=True))
-        return self._decode(name, result.value or "")
+        while True:
+            try:
+                result = await self._show(self._operations.create(key, text))
+            except KeyExists:
+                try:
+                    result = await self._show(self._operations.get(key, quorum=True))
+                except KeyNotFound:
+                    continue  # another client has deleted it
+            return self._decode(name, result.value or "")
 
     async def delete(self, name: str) -> None:
         """Delete a value, as `Client.delete` does. Raises KeyError if there is none."""
+        await self._delete(name)
+
+    async def _pop(self, name: str) -> Any:
+        """Return the value that the store has deleted, which may be newer than the copy."""
+        deleted = (await self._delete(name)).prev_node
+        return self._decode(name, (deleted and deleted.value) or "")
+
+    async def _delete(self, name: str) -> Result:
         try:
-            await self._show(self._operations.delete(self._key(name)))
+            return await self._show(self._operations.delete(self._key(name)))
         except KeyNotFound:
             raise KeyError(name) from None
 
@@ -131,6 +159,10 @@ class SharedMapping(Mapping[str, Any]):
         """Return a consistent snapshot of the items."""
         texts = self._current_texts().copy()
         return {name: self._decode(name, text) for name, text in texts.items()}.items()
+
+    def values(self) -> ValuesView[Any]:
+        """Return a live view of the values."""
+        return _LiveValues(self)
 
     def _key(self, name: str) -> str:
         if not isinstance(name, str) or "/" in name or name[:1] in ("", "_") or name in (".", ".."):
@@ -180,23 +212,30 @@ class SharedMapping(Mapping[str, Any]):
             await changes.aclose()
             if isinstance(error, StopAsyncIteration):
                 raise RuntimeError("the client was closed") from None
-            if not isinstance(error, TimeoutError):
-                raise
-        cause = getattr(changes, "problem", "") or f"no response from {self._operations!r}"
-        raise MappingTimeout(
-            f"cannot load the mapping {self._tree.root} within {self._timeout_s} s: {cause}"
-        )
+            raise
 
     async def _first_change(self, changes: Watching) -> WatchEvent | Resync:
-        """Await the first change. Raises TimeoutError, unless `_may_queue` and nothing failed."""
+        """Await the first change. Raises MappingTimeout, unless `_may_queue` and nothing failed."""
         limit_s = self._timeout_s
+        cause = f"no response from {self._operations!r}"
         while True:
-            try:
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(limit_s):
-                    return await anext(changes)
-            except TimeoutError:
-                if not self._may_queue or getattr(changes, "problem", None) != "":
-                    raise
+                    while True:
+                        try:
+                            return await anext(changes)
+                        except ReadFailed as error:
+                            # Unlike a client's watch, a node's watch does not retry this read.
+                            if limit_s is None:
+                                raise
+                            cause = str(error)
+                        await asyncio.sleep(RETRY_PAUSE_S)
+            problem = getattr(changes, "problem", None)
+            if not self._may_queue or problem != "":
+                raise MappingTimeout(
+                    f"cannot load the mapping {self._tree.root} within {self._timeout_s} s: "
+                    f"{problem or cause}"
+                )
             limit_s = QUEUED_CHECK_S
 
     def _follow_from(self, state: WatchEvent | Resync, changes: Watching) -> None:
@@ -204,6 +243,8 @@ class SharedMapping(Mapping[str, Any]):
         self._pid = os.getpid()
         previous = self._watch_task
         self._watch_task = asyncio.create_task(self._follow(changes), name=f"copy {self._prefix}")
+        # The next read reports the watch's error, such as a stopped node. asyncio need not log it.
+        self._watch_task.add_done_callback(lambda task: task.cancelled() or task.exception())
         if previous is not None:
             previous.cancel()
 

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, MutableMapping, ValuesView
-from typing import Any, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 from kvraft.client.election import Election, Leader, LeaderChanges
 from kvraft.client.errors import ClientError, reject_fork
@@ -24,6 +24,8 @@ from kvraft.client.mapping import SharedMapping
 
 H = TypeVar("H", bound=LockBase)
 T = TypeVar("T")
+
+_NO_DEFAULT: Final = object()
 
 
 class SyncLockBase(SyncProxy[H]):
@@ -228,6 +230,29 @@ class SyncMapping(MutableMapping[str, Any]):
     def setdefault(self, name: str, default: Any = None) -> Any:
         """Return the value, first writing `default` if there is none; atomic across clients."""
         return self._portal.call(self._mapping.setdefault, name, default)
+
+    def pop(self, key: str, default: Any = _NO_DEFAULT) -> Any:
+        """Delete an item and return its value, or else `default`; atomic across clients."""
+        try:
+            # A name that the copy lacks needs no request, and a value that is not JSON must stay.
+            _ = self[key]
+            return self._portal.call(self._mapping._pop, key)
+        except KeyError:
+            if default is _NO_DEFAULT:
+                raise
+            return default
+
+    def popitem(self) -> tuple[str, Any]:
+        """Delete any item and return it, as `pop` does. Raises KeyError if there is none."""
+        tried: list[str] = []
+        while (names := list(self)) and names != tried:
+            for name in names:
+                with contextlib.suppress(KeyError):
+                    return name, self.pop(name)
+            # Other clients have deleted all of these, but may have added others.
+            tried = names
+            self.refresh()
+        raise KeyError("the mapping is empty")
 
     def clear(self) -> None:
         """Delete the items that exist now, one by one; items added meanwhile remain."""

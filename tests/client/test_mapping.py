@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import pytest
 
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen, MappingTimeout
+from kvraft.client.loopthread import Portal
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.sync import SyncClient
 from kvraft.client.syncrecipes import SyncMapping
@@ -243,3 +245,53 @@ def test_opening_a_mapping_times_out_if_the_server_is_unreachable(
     expected = pytest.raises(MappingTimeout, match=f"mapping /s within 0.05 s: .*{refusing_url}")
     with SyncClient(refusing_url, timeout_s=of_client) as client, expected:
         client.mapping("/s", timeout_s=of_mapping)
+
+
+@pytest.mark.ci
+def test_pop_returns_what_it_deletes_although_the_copy_is_stale(monkeypatch) -> None:
+    monkeypatch.setattr("kvraft.client.mapping.WRITE_VISIBLE_TIMEOUT_S", 0)
+    keys = StuckKeys()
+    with closing(Portal()) as portal, SyncMapping(portal, keys.mapping("/s")) as settings:
+        settings.update(a=1, b=1)
+        portal.call(keys.set, "/s/a", "2")
+        assert settings.pop("a") == 2
+        portal.call(keys.delete, "/s/b")
+        assert settings.pop("b", None) is None
+        with pytest.raises(KeyError, match="b"):
+            settings.pop("b")
+        portal.call(keys.set, "/s/c", "3")
+        assert settings.popitem() == ("c", 3)
+        with pytest.raises(KeyError):
+            settings.popitem()
+
+        portal.call(keys.set, "/s/by-hand", "green")
+        settings.refresh()
+        keys.down = True
+        assert settings.pop("missing", 0) == settings.pop(key="in/valid", default=0) == 0
+        with pytest.raises(ValueError, match="must be JSON"):
+            settings.pop("by-hand")
+
+
+@VIRTUAL
+async def test_setdefault_writes_if_the_value_is_deleted_meanwhile() -> None:
+    keys = FakeKeys()
+    async with keys.mapping("/s") as settings:
+        await settings.set("a", 1)
+        call = asyncio.create_task(settings.setdefault("a", 2))
+        await asyncio.sleep(0.001)
+        await keys.delete("/s/a")
+        assert await call == settings["a"] == 2
+
+
+@VIRTUAL
+async def test_values_are_a_live_view_that_skips_deleted_items() -> None:
+    async with FakeKeys().mapping("/s") as settings:
+        view = settings.values()
+        for name in "abc":
+            await settings.set(name, name)
+        values = iter(view)
+        assert next(values) == "a"
+        await settings.delete("b")
+        await settings.set("c", "new")
+        assert list(values) == ["new"]
+        assert (len(view), "new" in view, "b" in view) == (2, True, False)

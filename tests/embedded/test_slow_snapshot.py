@@ -1,7 +1,6 @@
 """No request fails because it waits for a state machine's snapshot; all in virtual time."""
 
 import asyncio
-import time
 
 import pytest
 
@@ -9,17 +8,10 @@ import kvraft
 from kvraft import Cluster, Node
 from kvraft.server import running_member
 from tests.core.replica.machines import Adder
-from tests.support.loops import until
+from tests.support.loops import LoopClock, until
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio(loop_factories=["virtual"])]
 SETTINGS = {"sockets": False, "tick_ms": 100, "election_ticks": 10}
-
-
-class LoopClock:
-    wall_ns = staticmethod(time.time_ns)
-
-    def monotonic_ns(self):
-        return int(now_s() * 1e9)
 
 
 class Slow(Adder):

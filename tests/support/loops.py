@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import linecache
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -23,6 +24,15 @@ each_loop: Final = pytest.mark.asyncio(loop_factories=list(LOOPS))
 """Runs a coroutine function as a test, on each of the loops."""
 
 TIMEOUT_S: Final = 60.0  # on a busy machine
+
+
+class LoopClock:
+    """In place of `running_member.SystemClock`, it makes a member follow virtual time."""
+
+    wall_ns = staticmethod(time.time_ns)
+
+    def monotonic_ns(self) -> int:
+        return int(asyncio.get_running_loop().time() * 1e9)
 
 
 async def until(reached: Callable[[], object]) -> None:
