@@ -17,7 +17,7 @@ from kvraft.client.errors import reject_fork
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.storage import Identity
 from kvraft.core.store.machine import MachineFailed
-from kvraft.embedded.errors import NodeRemoved
+from kvraft.embedded.errors import NodeRemoved, NodeStopped
 from kvraft.embedded.machines import is_factory
 from kvraft.embedded.node import M, Node
 from kvraft.embedded.options import ClusterOptions, check_keywords
@@ -238,6 +238,8 @@ class Cluster(Generic[M]):
             await _await_all(node.begin(urls or None) for node in nodes)
             self._campaign()
             await self.wait_ready()
+            if not any(node.running for node in nodes):
+                raise NodeStopped("the cluster was stopped during its start")
         except BaseException:
             await self.stop()
             raise

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast
 from weakref import WeakSet
@@ -81,6 +81,24 @@ _REMOVED = "it was removed from its cluster"
 _NO_LEADER = "it knows no leader; a quorum of the members must be running and connected"
 MakeMachine = Callable[[], Machine]
 _OWN_KEYWORDS = {*NodeArguments._fields, "state_machine"} - {"options"}
+
+
+class _StartStep:
+    """A step of a node's start, in the task of its caller."""
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self.task = task
+        self.is_stopped = False
+        self.ended = asyncio.Event()
+
+    async def stop(self) -> None:
+        """Cancel the step, and wait for its cleanup. Otherwise, a join might never end."""
+        if not self.is_stopped:
+            self.is_stopped = True
+            self.task.cancel()
+        await self.ended.wait()
 
 
 class Node(DirectKeys, Generic[M]):
@@ -178,7 +196,7 @@ class Node(DirectKeys, Generic[M]):
         self._apply_errors = ApplyErrorLog(name)
         self._machine_used = False
         self._running_member: RunningMember | None = None
-        self._starting = False
+        self._starting: _StartStep | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._failed: BaseException | None = None
         self._sockets: Sockets | None = None
@@ -210,7 +228,7 @@ class Node(DirectKeys, Generic[M]):
         May be called again after `stop`, `kill` or a failure: the node keeps its data and
         addresses. Raises StartFailed, also for a node that was removed from its cluster,
         StorageError for unusable data (`Locked` if another process uses it), and RuntimeError if
-        the node is running already.
+        the node is running already. `stop` and `kill` cancel the start, which raises NodeStopped.
         """
         await self.take_addresses()
         await self.begin()
@@ -218,20 +236,45 @@ class Node(DirectKeys, Generic[M]):
         has_placeholder = self._starter.has_placeholder
         if has_placeholder or (self._starter.settings.network is None and self.peer_url is None):
             try:
-                await self.wait_ready()
-                # A member that was created without a peer URL has a placeholder URL in its record.
-                # Replace it, so that other members can reach this member.
-                if has_placeholder:
-                    urls = self._starter.settings.server.initial_advertise_peer_urls
-                    await self.change_members(
-                        MemberChange(ChangeKind.UPDATE, self._member_id, urls)
-                    )
+                async with self._start_step():
+                    await self.wait_ready()
+                    # A member that was created without a peer URL has a placeholder URL in its
+                    # record. Replace it, so that other members can reach this member.
+                    if has_placeholder:
+                        urls = self._starter.settings.server.initial_advertise_peer_urls
+                        await self.change_members(
+                            MemberChange(ChangeKind.UPDATE, self._member_id, urls)
+                        )
             except NodeFailed as ended:
-                await self.kill()
                 raise ended.__cause__ or ended from None
+
+    @contextlib.asynccontextmanager
+    async def _start_step(self) -> AsyncIterator[None]:
+        """Release the node's resources if the block fails, or if `_stop` cancels it."""
+        step = self._starting = _StartStep()
+        earlier_cancellations = step.task.cancelling()
+        try:
+            try:
+                yield
+                # The block may have absorbed the cancellation.
+                if step.is_stopped:
+                    raise asyncio.CancelledError
             except BaseException:
-                await self.kill()
+                await self._shut_down(transfer=False, abort=True)
                 raise
+        except asyncio.CancelledError:
+            # As in asyncio.timeout: a cancellation from elsewhere must propagate.
+            if step.is_stopped and step.task.cancelling() <= earlier_cancellations + 1:
+                raise self._stopped_during_start() from None
+            raise
+        finally:
+            if step.is_stopped:
+                step.task.uncancel()
+            self._starting = None
+            step.ended.set()
+
+    def _stopped_during_start(self) -> NodeStopped:
+        return NodeStopped(f"node {self.name!r} was stopped during its start")
 
     async def take_addresses(self) -> None:
         """Bind the sockets, so that `client_url` and `peer_url` are final: step 1 of `start`.
@@ -243,25 +286,23 @@ class Node(DirectKeys, Generic[M]):
             raise StartFailed(
                 f"cannot start node {self.name!r}: it was removed from its cluster; add a new one"
             )
-        # Release the resources of the previous run.
-        if self._running_member is not None or self._stopping is not None:
-            await self.kill()
-        if self._sockets is None:
-            self._starting, self._pid = True, os.getpid()
-            _STARTED_NODES.add(self)
-            try:
+        async with self._start_step():
+            # Release the resources of the previous run.
+            if self._running_member is not None or self._stopping is not None:
+                await self._shut_down(transfer=False, abort=True)
+            if self._sockets is None:
+                self._pid = os.getpid()
+                _STARTED_NODES.add(self)
                 self._sockets = await self._starter.take_addresses()
-            finally:
-                self._starting = False
 
     async def begin(self, initial_cluster: Mapping[str, Sequence[str]] | None = None) -> None:
         """Start the member: step 2 of `start`. `initial_cluster` overrides the configured one."""
         self._require_stopped()
-        assert self._sockets is not None, "take_addresses must be called first"
-        self._starting = True
+        if self._sockets is None:
+            raise self._stopped_during_start()
         self._failed = None
         self._loop = asyncio.get_running_loop()
-        try:
+        async with self._start_step():
             self._running_member = await self._starter.start(
                 self._sockets,
                 self._make_machine,
@@ -271,11 +312,6 @@ class Node(DirectKeys, Generic[M]):
                 on_removed=lambda: self._fail(NodeRemoved(_REMOVED)),
             )
             self._member_id = self._running_member.member.member_id
-        finally:
-            self._starting = False
-            if self._running_member is None:
-                self._sockets.close()
-                self._sockets = None
         # If the member failed during the start, `_fail` could not abort it yet. Do that now.
         if self.failed is not None:
             self._fail(self.failed)
@@ -338,6 +374,12 @@ class Node(DirectKeys, Generic[M]):
         await self.running_member.resume()
 
     async def _stop(self, *, transfer: bool, abort: bool) -> None:
+        if self._starting is not None:
+            await self._starting.stop()
+        else:
+            await self._shut_down(transfer=transfer, abort=abort)
+
+    async def _shut_down(self, *, transfer: bool, abort: bool) -> None:
         running, self._running_member = self._running_member, None
         if running is None:
             if self._stopping is not None:
@@ -391,7 +433,7 @@ class Node(DirectKeys, Generic[M]):
         """In a fork: leave an active member to the parent, so that stopping it does nothing."""
         if self._starting or self._sockets is not None:
             self._parent_pid, self._inherited_member = self._pid, self._running_member
-            self._running_member = self._stopping = self._sockets = None
+            self._running_member = self._starting = self._stopping = self._sockets = None
 
     def _notify_watches(self) -> None:
         for watch in self.watches | self.held_watches:
