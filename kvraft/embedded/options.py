@@ -104,7 +104,9 @@ def check_keywords(keywords: Collection[str], accepted: Collection[str]) -> None
             raise TypeError(f"{keyword}: {next(reasons, 'this flag does not apply here')}")
         from difflib import get_close_matches  # only for this error
 
-        hints = (f"; did you mean {match!r}?" for match in get_close_matches(keyword, accepted, 1))
+        # By its spelling, `peers` would suggest `peer_url`, which is the node's own address.
+        meant = "initial_cluster" if keyword == "peers" else keyword
+        hints = (f"; did you mean {match!r}?" for match in get_close_matches(meant, accepted, 1))
         raise TypeError(f"unexpected keyword argument {keyword!r}{next(hints, '')}")
 
 
