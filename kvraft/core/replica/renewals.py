@@ -6,6 +6,10 @@ its own disk nor its own store. Both kinds of request are safe to repeat, so the
 until a leader replies.
 
 A leader of a release before 0.7.0 cannot read these frames. Renewals are then proposed as entries.
+Such releases also read TimeToLive from the stored deadline, so each member publishes whether it or
+one of its observers is that old. While any is, the leader logs all renewals, beginning with one for
+each lease that it has extended. That can prolong a dead holder's lease by one TTL. Until those
+entries arrive, a member that has just been downgraded reports TTLs that are too short.
 """
 
 from __future__ import annotations
