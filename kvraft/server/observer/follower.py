@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -57,8 +57,12 @@ class SourceFollower:
         search: SourceSearch,
         context: ContextSource | None,
         report: Callable[[], bytes],
+        is_foreign: Callable[[str], Awaitable[bool]],
     ) -> None:
-        """`report`: makes the report of this observer to its source, see `tree.encode_report`."""
+        """`report`: makes the report of this observer to its source, see `tree.encode_report`.
+
+        `is_foreign`: whether an empty observer must skip a source with this cluster ID.
+        """
         self.search = search
         self.cluster_id = 0  # 0 until a source has reported it
         # The last warning about unusable sources is kept, so that it is not logged again.
@@ -66,6 +70,7 @@ class SourceFollower:
         self._state = state
         self._context = context
         self._report = report
+        self._is_foreign = is_foreign
         self._now_s = asyncio.get_running_loop().time
 
     async def run(self) -> None:
@@ -118,6 +123,8 @@ class SourceFollower:
             members_document = await fetch(url, "/members", self._context, MAX_MEMBERS_BYTES)
         cluster_id = int(members_document.cluster_id or "0", 16)
         replica = self._state.replica
+        if not replica.applied_index and await self._is_foreign(members_document.cluster_id):
+            raise ValueError(f"it belongs to cluster {cluster_id:x}, unlike most other peers")
         same_cluster = self.cluster_id == cluster_id or not replica.applied_index
         self.search.record_cluster(url, same_cluster=same_cluster)
         if not same_cluster:

@@ -11,12 +11,16 @@ import random
 import secrets
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from kvraft import __version__
+from kvraft.client.codec import CLUSTER_HEADER
+from kvraft.core.ids import format_id
 from kvraft.core.raft.message import from_wire
 from kvraft.lib.clock import SystemClock
+from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft.lib.program import logs
 from kvraft.lib.program.process import report_failure
 from kvraft.server.api.client_port import ClientPort
@@ -26,16 +30,18 @@ from kvraft.server.http.listener import listen
 from kvraft.server.observer.follower import SourceFollower
 from kvraft.server.observer.peer_port import ObserverPeers
 from kvraft.server.observer.replica import ClusterReplaced, ObserverState
-from kvraft.server.observer.search import SourceSearch
+from kvraft.server.observer.search import SourceSearch, is_outvoted
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
 from kvraft.server.observer.upstream import ObserverUpstream
 from kvraft.server.proxy.main import (
     DRAIN_SECONDS,
     MAX_BODY_BYTES,
+    PROBE_TIMEOUT_S,
     MemberUrls,
     ProxyServer,
     build_guards,
     collect_member_urls,
+    get,
 )
 from kvraft.server.runtime.driver import reclaim_regularly
 from kvraft.server.runtime.snapshot_loader import warn_without_room
@@ -76,6 +82,8 @@ class ObserverServer(ProxyServer):
         """
         super().__init__(settings, peer_urls, on_fatal)
         self._members = members
+        # Another cluster has sent the latest response from each of these client URLs.
+        self._foreign_endpoints: set[str] = set()
 
     async def _open_directory(self) -> None:
         if self._members is None:
@@ -86,6 +94,47 @@ class ObserverServer(ProxyServer):
             await super()._refresh(upstream)
         else:
             self._director.refresh(self._members().client_urls)
+
+    async def _find_members(self, upstream: Pool) -> MemberUrls | None:
+        known = self._known_members()
+        if known is None:
+            return await super()._find_members(upstream)
+        self._foreign_endpoints.intersection_update(known.client_urls)
+        await asyncio.gather(*(self._check_endpoint(upstream, url) for url in known.client_urls))
+        return known._replace(client_urls=self._endpoints_in_log())
+
+    async def _check_endpoint(self, upstream: Pool, url: str) -> None:
+        """Record whether another cluster has taken a member's client URL.
+
+        This uses the connection of the health probes. A peer port has too few connection slots for
+        all observers.
+        """
+        own = format_id(self.follower.cluster_id)
+        with suppress(ConnectError, ConnectionLost):
+            response = await get(upstream, url, "/v2/members", PROBE_TIMEOUT_S)
+            reported = response.headers.get(CLUSTER_HEADER)
+            if reported in ("", own):
+                self._foreign_endpoints.discard(url)
+            elif url not in self._foreign_endpoints:
+                self._foreign_endpoints.add(url)
+                _log.warning(
+                    "not forwarding to %s: it belongs to cluster %s, not %s; remove the member"
+                    " that advertises this URL, or correct its --advertise-client-urls",
+                    *(url, reported, own),
+                )
+
+    def _endpoints_in_log(self) -> tuple[str, ...]:
+        urls = self._members_in_log().client_urls
+        return tuple(url for url in urls if url not in self._foreign_endpoints)
+
+    async def _is_foreign(self, cluster_id: str) -> bool:
+        """Whether this cluster has only taken the address of a dead member."""
+        # An undisputed ID needs no second query, which a hung peer would delay.
+        if self._members is not None or self._cluster_ids == {cluster_id}:
+            return False
+        assert self._upstream is not None, "started"
+        responses = (await self._query_peers(self._upstream)).values()
+        return is_outvoted(cluster_id, [one.cluster_id if one else None for one in responses])
 
     async def _manage_memory(self) -> None:
         replica = self.state.replica
@@ -115,7 +164,7 @@ class ObserverServer(ProxyServer):
         state.serves_unconfirmed = not self._settings.max_behind_s
         if self._members is None:
             # If the cluster starts later, this observer is healthy before its next refresh.
-            self._director.known_urls = lambda: self._members_in_log().client_urls
+            self._director.known_urls = self._endpoints_in_log
         search = SourceSearch(self._sources)
         if self.listen_peer_urls:
             given = "initial-advertise-peer-urls" in self._settings.given
@@ -123,7 +172,7 @@ class ObserverServer(ProxyServer):
             search.own_urls = advertised if given else self.listen_peer_urls
         context = self.certificates.peer.client_context
         self.follower = follower = SourceFollower(
-            state, search, context, partial(self._report, state)
+            state, search, context, partial(self._report, state), self._is_foreign
         )
         self._peers = ObserverPeers(state, follower, self._settings.max_observers)
         self._start_following()

@@ -130,6 +130,7 @@ class ProxyServer(Server):
         )
         self._saved_peer_urls: tuple[str, ...] | None = None
         self._unresponsive: tuple[str, ...] = ()
+        self._cluster_ids: set[str] = set()  # as last reported by the peers
         self._endpoints_logged = False
         self._last_warning = ""
         self._upstream: Pool | None = None
@@ -312,7 +313,7 @@ class ProxyServer(Server):
 
     async def _refresh(self, upstream: Pool) -> None:
         """Refresh the list of endpoints from the current member list."""
-        found = self._known_members() or await self._query_peers(upstream)
+        found = await self._find_members(upstream)
         if found is not None:
             self._last_warning = ""
             await self._apply_member_urls(found)
@@ -323,8 +324,14 @@ class ProxyServer(Server):
             _main_log.warning("proxy: %s", warning)
             self._last_warning = warning
 
-    async def _query_peers(self, upstream: Pool) -> MemberUrls | None:
-        """Request the member list from all peers at once; None if no peer sends one."""
+    async def _find_members(self, upstream: Pool) -> MemberUrls | None:
+        """Return the members' URLs; None if no peer sends a member list."""
+        responses = await self._query_peers(upstream)
+        self._cluster_ids = {found.cluster_id for found in responses.values() if found}
+        return choose_members(responses) if responses else None
+
+    async def _query_peers(self, upstream: Pool) -> dict[str, MemberList | None]:
+        """Request the member list from all peers at once; empty if no peer sends one."""
         tasks = {url: asyncio.create_task(_fetch_members(upstream, url)) for url in self._peer_urls}
         pending = set(tasks.values())
         try:
@@ -332,10 +339,8 @@ class ProxyServer(Server):
                 done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 if any(task.result() for task in done):
                     await asyncio.wait(tasks.values(), timeout=PROBE_TIMEOUT_S)
-                    return choose_members(
-                        {url: task.result() if task.done() else None for url, task in tasks.items()}
-                    )
-            return None
+                    return {url: one.result() if one.done() else None for url, one in tasks.items()}
+            return {}
         finally:
             for task in pending:
                 task.cancel()

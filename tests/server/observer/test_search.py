@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.server.observer.search import SourceSearch
+from kvraft.server.observer.search import SourceSearch, is_outvoted
 
 
 @pytest.mark.parametrize(
@@ -37,3 +37,20 @@ def test_the_source_that_was_lost_is_tried_last() -> None:
     search.lost()
     search.begin()
     assert list(iter(search.next, None)) == ["b", "c", "a"]
+
+
+@pytest.mark.parametrize(
+    ("reported", "outvoted"),
+    [
+        (["f", "1", "1"], True),
+        ([None, "1", "1"], True),
+        (["f", "f", "1"], False),
+        (["f", "1", None], False),
+        (["f", "1", "2"], False),
+        (["f", None, None], False),
+        (["f", "1"], False),
+        ([], False),
+    ],
+)
+def test_only_a_majority_outvotes_a_cluster(reported: list[str | None], outvoted: bool) -> None:
+    assert is_outvoted("f", reported) == outvoted
