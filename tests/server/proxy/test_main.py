@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 import time
+from itertools import cycle, permutations
 
 import pytest
 import trustme
@@ -12,6 +13,7 @@ from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.net.tls import TlsError
 from kvraft.server.bootstrap import proxy_state
+from kvraft.server.proxy import main
 from kvraft.server.proxy.main import ProxyServer
 from tests.server.proxy.fakes import FakeMember, never_respond, no_fatal, proxying, settings
 from tests.server.transport.authority import Authority
@@ -44,12 +46,34 @@ def lists(cluster_id, *members):
     return responds(200, listed, X_Etcd_Cluster_Id=cluster_id)
 
 
-async def test_another_cluster_at_a_members_address_is_no_endpoint(tmp_path):
+def respond_in_order(monkeypatch, members):
+    """Delay each member's list until the proxy has had time to act on the earlier ones."""
+    turns, fetch = cycle(member.url for member in members), main._fetch_members
+    turn = next(turns)
+
+    async def fetch_in_turn(upstream, url):
+        nonlocal turn
+        await until(lambda: turn == url)
+        await asyncio.sleep(0.002)
+        found = await fetch(upstream, url)
+        turn = next(turns)
+        return found
+
+    monkeypatch.setattr(main, "_fetch_members", fetch_in_turn)
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+async def test_another_cluster_at_a_members_address_is_no_endpoint(tmp_path, monkeypatch, order):
     async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
-        a.lister = lists("f", a)
+        # Only the number of responses distinguishes the clusters, so each response matters.
+        a.lister = lists("f", a, b, c)
         b.lister = c.lister = lists("1", a, b, c)
+        respond_in_order(monkeypatch, [(a, b, c)[position] for position in order])
         async with proxying(tmp_path, a, b, c) as (proxy, _):
             await until(lambda: saved(tmp_path))
+            assert {*proxy._director.available()} == {b.url, c.url}
+            a.lister = lists("f", a)
+            await proxy._refresh(proxy._upstream)
             assert {*proxy._director.available()} == {b.url, c.url}
             assert {*saved(tmp_path)} == {a.url, b.url, c.url}
 
