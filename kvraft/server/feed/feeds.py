@@ -142,6 +142,8 @@ class Feeds:
         If there is no room, returns the URLs of other sources. `verify`: the observer's log
         checksum and clock.
         """
+        if len(self._feeds) >= self._max_feeds and urls and not index:
+            self._evict_observer_that_is_ahead()
         if len(self._feeds) >= self._max_feeds:
             return [url for feed in self._feeds for url in feed.urls]
         feed = Feed(Position(index, term), urls, self._now_ns())
@@ -151,6 +153,17 @@ class Feeds:
             feed.unverified_checksum = checksum if index or checksum != UNKNOWN_CHECKSUM else None
             feed.clock_offset_ns = clock_ns - feed.admitted_ns
         return feed
+
+    def _evict_observer_that_is_ahead(self) -> None:
+        """Free a feed that delivers nothing for an empty observer, which can feed others.
+
+        Otherwise the empty observer falls back on a stale copy, which may be of a replaced history.
+        It then blocks this feed in turn, and two observers keep restarting each other.
+        """
+        for feed in self._feeds:
+            if feed.position.index > self._replica.applied_index:
+                self._disconnect(feed)
+                return
 
     def begin(self, feed: Feed, link: Link) -> None:
         """Start feeding an admitted observer over this link."""

@@ -294,3 +294,18 @@ def test_a_read_waits_for_a_request_that_was_sent_after_it(level: int) -> None:
     last = member.replica.store.index
     assert first < last
     assert seen == [first, last, last]
+
+
+@pytest.mark.parametrize(
+    ("values", "index", "urls", "evicts"),
+    [("", 0, ["u"], True), ("", 0, [], False), ("", 1, ["u"], False), ("abc", 0, ["u"], False)],
+)
+def test_an_observer_that_is_ahead_yields_the_last_feed_to_an_empty_one_with_a_peer_port(
+    values: str, index: int, urls: list[str], evicts: bool
+) -> None:
+    site = Site()
+    state = site.copy_of(site.member("abc"))
+    source = site.member(values)
+    source.feeds = Feeds(source.replica, 1, FakeLoop().soon)
+    link = Link(source, state)
+    assert isinstance(source.feeds.admit(index, index, urls), Feed) == link.aborted == evicts
