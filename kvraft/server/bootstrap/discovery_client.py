@@ -233,6 +233,7 @@ class DiscoveryClient:
         url = f"{self.base}{prefix}{path}?{urlencode(query)}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
         response = await self._exchange(method, url, body, timeout_s)
+        lost_query = False
         for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
             if response.status not in REDIRECTS:
                 break
@@ -240,8 +241,9 @@ class DiscoveryClient:
                 url = redirect_url(url, response.headers.get("Location", ""))
             except ValueError as error:
                 raise ServiceUnreachable(str(error)) from None
-            # Without its query, a registration could replace another, and a watch would not wait.
-            if query != read_query() and not {*query} <= {*parse_qsl(urlsplit(url).query)}:
+            lost_query = not {*query} <= {*parse_qsl(urlsplit(url).query)}
+            # Without its query, a registration could replace another.
+            if lost_query and method != "GET":
                 raise BrokenRedirect(url, "query string")
             response = await self._exchange(method, url, body, timeout_s)
             lost_password = urlsplit(self.base).password and not urlsplit(url).password
@@ -251,6 +253,10 @@ class DiscoveryClient:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
         if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ServiceUnreachable(server_error_text(self.base, response.status))
+        # A watch does not wait without its query. The status comes first, because the target may
+        # be a maintenance page.
+        if lost_query and query != read_query():
+            raise BrokenRedirect(url, "query string")
         return response.status, response.headers.get(INDEX_HEADER), _decompress_body(response)
 
     async def _exchange(

@@ -448,6 +448,21 @@ async def test_requests_follow_a_redirect_with_their_body_and_query(world, statu
         assert isinstance(await error_of(join(base + path, 0)), DuplicateId)
 
 
+async def test_watch_that_is_redirected_to_a_maintenance_page_is_retried(world):
+    path = await world.new(2)
+
+    def maintenance(request):
+        if "recursive=true&wait=true" in request.target:
+            world.put(f"{path}/b", f"m1={peer(1)}")
+            return http_response(302, Location="/maintenance")
+        return http_response(503) if request.target == "/maintenance" else FORWARD
+
+    sleeps = Sleeps()
+    async with intercepting(world, maintenance) as base:
+        assert await join(base + path, 0, timing=sleeps.timing) == f"m0={peer(0)},m1={peer(1)}"
+    assert sleeps.slept_s == [2]
+
+
 async def test_redirect_that_drops_a_required_password_is_named(world):
     async with (
         intercepting(world, lambda _: http_response(401)) as target,
