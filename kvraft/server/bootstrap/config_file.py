@@ -202,6 +202,8 @@ def _settings(
     for folded, (key, value) in items.items():
         if folded in keys:
             yield keys[folded], key, value
+        elif folded == "discovery-config" and _is_empty(value):
+            continue
         elif folded in _UNSUPPORTED_KEYS:
             reason = f"{key.text} is not supported; use {_UNSUPPORTED_KEYS[folded]}"
             raise DocumentError(reason, key.line)
@@ -211,6 +213,12 @@ def _settings(
             if close and close[0] in _DIRECTORY_KEYS and close[0] not in items:
                 raise DocumentError(f"unknown key {quote(key.text)}; {advice}", key.line)
             ignore(f"the unknown key {quote(key.text)}", key.line, advice)
+
+
+def _is_empty(node: Node) -> bool:
+    if isinstance(node, reader.Mapping):
+        return all(_is_empty(value) for _, value in node.items)
+    return not (node.value if isinstance(node, Scalar) else node.items)
 
 
 def _set(flags: FlagSet, name: str, node: Node) -> None:

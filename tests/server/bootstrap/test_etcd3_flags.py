@@ -116,6 +116,8 @@ def test_config_file_replaces_flags_and_variables(config, encoding, end):
         ("peer-transport-security: {allowed-cn: [a], cert-file: c}", "allowed-cn is not supported"),
         (f"{HTTPS}client-transport-security: {{auto-tls: yes}}", "--auto-tls is not supported"),
         (f"{HTTPS}client-transport-security: {{Allowed-Hostname: [a]}}", "hostname is not support"),
+        ("discovery-config: {token: t}", "line 1: .* use initial-cluster"),
+        ("discovery-config: {endpoints: [a]}", "line 1: .* use initial-cluster"),
         ("PeerTLSInfo: {ClientCertAuth: true}", "line 1: .* use peer-transport-security"),
         ("name: a\ndata_dir: /data", "line 2: unknown key .* did you mean data-dir"),
         ("data-dir: a\nData-Dir: b", "line 2: Data-Dir is already set in line 1"),
@@ -127,6 +129,11 @@ def test_config_file_replaces_flags_and_variables(config, encoding, end):
 )
 def test_invalid_config_file_is_rejected(config, text, error):
     assert re.search(error, rejection(config(text)))
+
+
+@pytest.mark.parametrize("value", ["", "''", "{}", "{token: '', client: {endpoints: []}}"])
+def test_empty_discovery_config_is_accepted(config, value):
+    assert parsed(config(f"name: a\ndiscovery-config: {value}")).name == "a"
 
 
 @pytest.mark.parametrize(
