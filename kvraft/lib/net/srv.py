@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import dns.exception
 import dns.inet
 import dns.message
+import dns.name
 import dns.nameserver
 import dns.query
 import dns.resolver
@@ -83,17 +84,32 @@ def look_up(name: str) -> list[SrvRecord]:
 def _system_resolver() -> dns.resolver.Resolver:
     try:
         return dns.resolver.Resolver()
-    except ValueError:
-        # dnspython rejects two things that libc skips: invalid UTF-8, and a server's host name.
+    except dns.resolver.NoResolverConfiguration:
+        raise
+    except (ValueError, dns.exception.DNSException):
+        # dnspython rejects what libc skips: invalid UTF-8, a server's host name, an invalid domain.
         with open(RESOLVER_FILE, encoding="utf-8", errors="replace") as lines:
-            usable = "".join(line for line in lines if not _is_invalid_name_server(line.split()))
+            usable = "\n".join(" ".join(_usable_words(line.split())) for line in lines)
         resolver = dns.resolver.Resolver(configure=False)
         resolver.read_resolv_conf(io.StringIO(usable))
         return resolver
 
 
-def _is_invalid_name_server(words: list[str]) -> bool:
-    return len(words) > 1 and words[0] == "nameserver" and not dns.inet.is_address(words[1])
+def _usable_words(words: list[str]) -> list[str]:
+    match words:
+        case ["nameserver", address, *_] if not dns.inet.is_address(address):
+            return []
+        case ["search" | "domain" as keyword, *domains]:
+            return [keyword, *filter(_is_domain, domains)]
+    return words
+
+
+def _is_domain(text: str) -> bool:
+    try:
+        dns.name.from_text(text)
+    except (ValueError, dns.exception.DNSException):
+        return False
+    return True
 
 
 async def find(name: str) -> list[SrvRecord]:

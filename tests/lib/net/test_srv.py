@@ -113,7 +113,10 @@ async def test_missing_resolver_configuration_is_reported(monkeypatch):
         await srv.find(NAME)
 
 
-@pytest.mark.parametrize("line", [b"# caf\xe9\n", b"nameserver dns.example.com\n"])
+@pytest.mark.parametrize(
+    "line",
+    [b"# caf\xe9\n", b"nameserver dns.example.com\n", b"search .local\n", b"domain caf\xe9\n"],
+)
 async def test_unusable_line_of_the_resolver_configuration_is_skipped(tmp_path, monkeypatch, line):
     path = tmp_path / "resolv.conf"
     monkeypatch.setattr(srv, "RESOLVER_FILE", str(path))
@@ -121,6 +124,8 @@ async def test_unusable_line_of_the_resolver_configuration_is_skipped(tmp_path, 
     path.write_bytes(line + b"nameserver ::1\nsearch example.com\n")
     resolver = srv._system_resolver()
     assert (resolver.nameservers, str(*resolver.search)) == (["::1"], "example.com.")
+    path.write_bytes(line + b"nameserver ::1\nsearch a..b example.com\n")
+    assert srv._system_resolver().search == resolver.search
     path.write_bytes(line)
     with pytest.raises(SrvLookupError, match="no name server"):
         await srv.find(NAME)
