@@ -35,6 +35,14 @@ def file_gone(path: str) -> str:
     )
 
 
+def lock_gone(path: str) -> str:
+    """Like `file_gone`, if only a lock file is affected."""
+    return (
+        f"{path} was removed, renamed or replaced while this member was running; exiting, because"
+        " a second process could now open its data. The file holds no data, so restart the member"
+    )
+
+
 def with_data_dir(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | ForeignData:
     """Copy an error, with the placeholder DATA_DIR replaced by `data_dir`."""
     if isinstance(error, Corrupt):

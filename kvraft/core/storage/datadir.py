@@ -450,13 +450,15 @@ class Storage:
             # segment.
             with self._mutex:
                 if path := self._missing_path():
-                    raise self._wal.reject_writes(advice.file_gone(path))
+                    describe = advice.lock_gone if _is_lock(path) else advice.file_gone
+                    raise self._wal.reject_writes(describe(path))
 
     def _missing_path(self) -> str:
         """Return an open path that was removed or replaced; empty if there is none."""
         opened = {**self._held_handles, self._wal.path: self._wal.handle}
-        for path, handle in opened.items():
-            if self._files.is_gone(path, handle):
+        # The locks come last, because a restart suffices only if nothing else is missing.
+        for path in sorted(opened, key=_is_lock):
+            if self._files.is_gone(path, opened[path]):
                 return path
         return ""
 
@@ -630,6 +632,10 @@ def _lock_and_clean(files: Files, paths: Paths) -> Locks:
                 if name.endswith(TEMPORARY_SUFFIX):
                     files.remove(f"{directory}/{name}")
         return held, _file_system_warnings(files, paths)
+
+
+def _is_lock(path: str) -> bool:
+    return path.endswith(f"/{_LOCK_NAME}")
 
 
 def _lock(files: Files, path: str, held: dict[str, int]) -> None:

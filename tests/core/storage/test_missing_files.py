@@ -61,8 +61,9 @@ def test_save_fails_after_a_path_is_removed_renamed_or_replaced(
     change(path)
     with pytest.raises(DiskFailed, match=f"{path}.* was removed, renamed or replaced while"):
         storage.check_paths()
-    with pytest.raises(DiskFailed, match="was removed, renamed or replaced while"):
+    with pytest.raises(DiskFailed, match="was removed, renamed or replaced while") as caught:
         storage.save(None, entry(3), True)
+    assert ("replace this member" in str(caught.value)) == (pattern != "member/lock")
 
 
 def test_unlinked_segment_is_detected() -> None:
