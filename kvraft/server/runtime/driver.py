@@ -309,7 +309,10 @@ class Driver:
                 "ahead of" if ahead_s > 0 else "behind",
                 "a clock is or was wrong; log time runs slower until they agree"
                 if ahead_s > 0
-                else "if this clock is wrong, correct it before restarting all members",
+                else "after all clocks step forward, as by a suspend or a late time sync, v2's"
+                " expiration times stay behind by that step, and the next restart of all members"
+                " or restore can take the step from every TTL. If only this member logs this,"
+                " check its clock",
             )
 
     def _warn_of_skipped_command(self) -> None:

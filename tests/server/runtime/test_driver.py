@@ -379,13 +379,17 @@ async def test_failed_snapshot_sync_stops_the_member(tmp_path: Path) -> None:
         assert all(isinstance(result, Event) for result in results), "the log is intact"
 
 
+@pytest.mark.parametrize(
+    ("error_s", "direction", "effect"),
+    [(7200, "ahead of", "runs slower"), (-7200, "behind", "take the step from every TTL")],
+)
 async def test_a_clock_that_disagrees_with_the_log_is_logged_once(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, error_s: int, direction: str, effect: str
 ) -> None:
     class Corrected(SystemClock):
-        """Two hours ahead at startup, and corrected later."""
+        """Wrong at startup, and corrected later."""
 
-        ahead_ns = 7200 * 10**9
+        ahead_ns = error_s * 10**9
 
         def wall_ns(self) -> int:
             return super().wall_ns() + self.ahead_ns
@@ -400,7 +404,8 @@ async def test_a_clock_that_disagrees_with_the_log_is_logged_once(
             await member.put("b")
         (text,) = [text for text in caplog.messages if "log time" in text]
         assert text.startswith("log time, which determines key expiry, is ")
-        assert " ahead of this machine's clock: " in text
+        assert f" {direction} this machine's clock: " in text
+        assert effect in text
 
 
 # --- snapshots ---------------------------------------------------------------------------
