@@ -16,6 +16,7 @@ from typing import Final
 from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, UnitBackend
 from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
+from kvraft.layers.fleet.start_job import StartJob
 
 # Suppose that unit A is bound to unit B, and A stopped while no daemon ran. If B restarted more
 # than this long after A stopped, B is not considered the cause. A typical RestartSec= is shorter.
@@ -75,7 +76,7 @@ class BoundUnits:
         self._states = {**self._states, name: states[name]._replace(active="deactivating")}
         for unit in bound:
             is_oneshot = "oneshot" in unit.file.values("Service", "Type")
-            if not states[unit.name].at_rest or (states[name].at_rest and not is_oneshot):
+            if not _has_stopped(states[unit.name]) or (states[name].at_rest and not is_oneshot):
                 self._add_causes(unit.name, {name})
 
     async def observe(
@@ -112,7 +113,7 @@ class BoundUnits:
                 found.discard(unit.name)
                 if not self.stopped_by.get(unit.name):
                     self.stopped_by.pop(unit.name, None)
-            elif states[unit.name].at_rest and unit.name in self._last_active_s:
+            elif _has_stopped(states[unit.name]) and unit.name in self._last_active_s:
                 causes = await self._started_since(self._last_active_s.pop(unit.name), others)
                 self._add_causes(unit.name, causes)
             elif unit.name in found and all(map(self._is_active, others)):
@@ -143,3 +144,8 @@ class BoundUnits:
     def _is_active(self, name: str) -> bool:
         state = self._states.get(name)
         return state is not None and state.active == _ACTIVE
+
+
+def _has_stopped(state: RunState) -> bool:
+    """A unit that waits to start is inactive too, but will run without the agent."""
+    return state.at_rest and state.start_job != StartJob.QUEUED

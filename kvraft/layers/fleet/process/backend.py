@@ -23,12 +23,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 from kvraft.layers.fleet import unit_file
 from kvraft.layers.fleet.backend import BAD_UNIT_STATE, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, status_text
-from kvraft.layers.fleet.process.journal import (
-    FOLLOW_INTERVAL_S,
-    SYSTEMD_AUTHOR,
-    Journal,
-    JournalReader,
-)
+from kvraft.layers.fleet.process.journal import FOLLOW_INTERVAL_S, JournalReader
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.service import this_host
@@ -119,7 +114,7 @@ class ProcessBackend:
         with unit.locked(create=True):
             rejection = self._write_plan(unit, file)
             if unit.read(UNIT) != file.text:
-                _log_warnings(unit, [rejection] if rejection else lines)
+                jobs.log_warnings(unit, [rejection] if rejection else lines)
             unit.write(UNIT, file.text)
 
     @_in_thread
@@ -249,7 +244,7 @@ class ProcessBackend:
                 if text is not None and not unit.is_planned():
                     with unit.locked():
                         if rejection := self._write_plan(unit, unit_file.parse(text)):
-                            _log_warnings(unit, [rejection])
+                            jobs.log_warnings(unit, [rejection])
         self._plans_refreshed = True
 
     def _state(self, name: str) -> RunState:
@@ -281,12 +276,3 @@ def _content_hash(text: str) -> str:
         return unit_file.parse(text).hash
     except unit_file.UnitFileError:
         return ""
-
-
-def _log_warnings(unit: UnitDirectory, lines: list[str]) -> None:
-    """Write warnings about a unit file to the unit's journal."""
-    if lines:
-        journal = Journal(unit.journal)
-        encoded = [line.encode("utf-8", "replace") for line in lines]
-        journal.write(time.time(), SYSTEMD_AUTHOR, os.getpid(), encoded)
-        journal.close()

@@ -75,7 +75,7 @@ def arguments(command: Command, environ: Mapping[str, str]) -> list[str]:
     found = [command.words[0]]
     for word in command.words[1:]:
         if word.startswith("$") and word[1:2] not in ("$", "{"):
-            found += split(environ.get(word[1:], ""))
+            found += [part for part, _ in _tokenize(environ.get(word[1:], ""), closes_quote=True)]
         else:
             found.append(_VARIABLE.sub(lambda at: _variable_value(at, environ), word))
     return found
@@ -90,13 +90,20 @@ def _variable_value(found: re.Match[str], environ: Mapping[str, str]) -> str:
     return "$" if found[1] is None else environ.get(found[1], "")
 
 
-def _tokenize(line: str) -> Iterator[tuple[str, bool]]:
-    """Yield each word, and whether it is a command separator."""
-    line = _LINE_CONTINUATION.sub(" ", line).strip()
+def _tokenize(text: str, *, closes_quote: bool = False) -> Iterator[tuple[str, bool]]:
+    """Yield each word, and whether it is a command separator.
+
+    With `closes_quote`, the end of the text closes an open quote, as in the value `Bob's shop`.
+    """
+    text = _LINE_CONTINUATION.sub(" ", text)
+    line = text.rstrip()
     word: str | None = None
     raw = at = 0
     while at < len(line):
         piece = _WORD_PIECE.match(line, at)
+        if piece is None and closes_quote:
+            yield (word or "") + _unescape(text[at + 1 :]), False
+            return
         if piece is None:
             raise CommandLineError(f"missing closing quote after {line[at : at + 20]}")
         if piece.lastgroup == "blank":

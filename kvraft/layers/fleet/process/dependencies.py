@@ -26,6 +26,7 @@ class Dependencies:
         """Units that are stopped when this one is started."""
         self.predecessors: Mapping[str, dict[str, None]] = defaultdict(names)
         """Units that start before this one, and stop after it."""
+        self._bound_to: Mapping[str, dict[str, None]] = defaultdict(names)
         self._stop_propagation: Mapping[str, dict[str, None]] = defaultdict(names)
         for name, own in relations.items():
             for relation, others in (
@@ -33,6 +34,7 @@ class Dependencies:
                 (self.wanted, own.wants),
                 (self.conflicting, own.conflicts),
                 (self.predecessors, own.after),
+                (self._bound_to, own.binds_to),
                 (self._stop_propagation, (*own.stops, *own.required_by)),
             ):
                 relation[name].update(dict.fromkeys(others))
@@ -52,20 +54,29 @@ class Dependencies:
     def waits_for(self, name: str, other: str, waiting: Iterable[str]) -> bool:
         """True if `name` is also ordered before `other`, through a chain of `waiting` units."""
         among = set(waiting)
-        chain = [other]
-        for each in chain:
-            if each in among:
-                chain += [before for before in self.predecessors[each] if before not in chain]
-        return name in chain
+        return name in _closure(
+            other, lambda each: self.predecessors[each] if each in among else ()
+        )
 
     def started_with(self, name: str, is_known: Callable[[str], bool]) -> list[str]:
         """Return a unit and all units that are started with it, in start order."""
-        found = [name]
-        for each in found:
-            others = (*self.required[each], *self.wanted[each])
-            found += [other for other in others if other not in found and is_known(other)]
+        found = _closure(
+            name, lambda each: filter(is_known, (*self.required[each], *self.wanted[each]))
+        )
+
+        def follows(each: str) -> list[str]:
+            others = (*self.predecessors[each], *self._bound_to[each])
+            return [other for other in others if other in found]
+
+        # A unit cannot start while a unit that it is bound to has no runner. So BindsTo= also
+        # orders the units, except where that would form a cycle.
         earlier = {
-            each: [other for other in self.predecessors[each] if other in found] for each in found
+            each: [
+                other
+                for other in follows(each)
+                if other in self.predecessors[each] or each not in _closure(other, follows)
+            ]
+            for each in found
         }
         try:
             return list(TopologicalSorter(earlier).static_order())
@@ -77,9 +88,7 @@ class Dependencies:
 
         If the ordering has a cycle, no unit waits.
         """
-        found = [name]
-        for each in found:
-            found += [other for other in self._stop_propagation[each] if other not in found]
+        found = _closure(name, lambda each: self._stop_propagation[each])
         waits = {
             each: tuple(
                 other for other in found if each in self.predecessors[other] and other != each
@@ -91,3 +100,11 @@ class Dependencies:
         except CycleError:
             return dict.fromkeys(found, ())
         return waits
+
+
+def _closure(name: str, neighbors: Callable[[str], Iterable[str]]) -> list[str]:
+    """Return a unit and all units that are reachable from it, the nearest first."""
+    found = [name]
+    for each in found:
+        found += [other for other in neighbors(each) if other not in found]
+    return found

@@ -14,12 +14,14 @@ import contextlib
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Mapping
 from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import execution, processes, unit_directory
 from kvraft.layers.fleet.process.dependencies import Dependencies
+from kvraft.layers.fleet.process.journal import SYSTEMD_AUTHOR, Journal
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.unit_directory import (
@@ -59,10 +61,14 @@ def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
         if UnitDirectory(directory, other).is_loaded():
             stop(directory, other)
     for each in names:
-        unit = UnitDirectory(directory, each)
-        with unit.locked():
-            if not unit.send(START) and not _recover(unit):
-                _spawn(unit, trigger if each == name else {})
+        start_alone(UnitDirectory(directory, each), trigger if each == name else {})
+
+
+def start_alone(unit: UnitDirectory, trigger: Mapping[str, str] = {}) -> None:
+    """Start a unit without its dependencies. Raises BackendError or OSError."""
+    with unit.locked():
+        if not unit.send(START) and not _recover(unit):
+            _spawn(unit, trigger)
 
 
 def stop(directory: str, name: str, *, forget: bool = False) -> None:
@@ -91,8 +97,7 @@ def replace_killed_runner(unit: UnitDirectory, *, again: bool) -> bool:
         if before.state in AT_REST or unit.has_runner() or _recover(unit) or before.asked:
             return True
         if again:
-            unit.write(STATUS, before.to_json())  # keeps the start limit in effect
-            _spawn(unit)
+            _respawn(unit, before)
         return again
 
 
@@ -106,6 +111,30 @@ def remove_forgotten(unit: UnitDirectory) -> None:
                 unit.send(STOP)
             else:
                 unit.remove()
+
+
+def log_warnings(unit: UnitDirectory, lines: list[str]) -> None:
+    """Write warnings about a unit to its journal."""
+    if lines:
+        journal = Journal(unit.journal)
+        encoded = [line.encode("utf-8", "replace") for line in lines]
+        journal.write(time.time(), SYSTEMD_AUTHOR, os.getpid(), encoded)
+        journal.close()
+
+
+def _respawn(unit: UnitDirectory, before: Status) -> None:
+    """Start a unit whose processes are all gone, or mark it as failed. Needs the lock."""
+    unit.write(STATUS, before.to_json())  # keeps the start limit in effect
+    try:
+        _spawn(unit)
+    except (BackendError, OSError) as error:
+        # The new runner may have started a process, and a failed unit must have none.
+        if not unit.has_runner() and not _recover(unit):
+            failed = unit.last_status()._replace(
+                state=State.FAILED, result=Result.RESOURCES, since=time.time()
+            )
+            unit.write(STATUS, failed.to_json())
+            log_warnings(unit, [f"{unit.name}: Failed to restart: {error}"])
 
 
 def _recover(unit: UnitDirectory) -> bool:

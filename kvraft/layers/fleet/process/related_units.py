@@ -40,17 +40,29 @@ class RelatedUnits:
         # For each unit that must stop before this one, this maps its runner's pipe to its name.
         self._awaited_stops: dict[int, str] = {}
         self._dependencies = Dependencies({})
+        # The required units that the last `notify_bound` has stopped.
+        self._stopped_sidekicks: set[str] = set()
 
     def read_relations(self) -> None:
         """Reread the relations of all units."""
         self._dependencies = Dependencies(unit_directory.relations(self._own_unit.directory))
 
     def awaits_starts(self) -> bool:
-        """True if a unit ordered before this one is starting, or stopping as after a failure."""
+        """True if a unit ordered before this one is starting, or stopping as after a failure.
+
+        A required unit also counts while it waits to retry a failed start.
+        """
         return any(map(self._comes_first, self._dependencies.predecessors[self._plan.name]))
 
     def _comes_first(self, name: str) -> bool:
-        state = self._state(name)
+        status = self._own_unit.sibling(name).status()
+        state = status.state
+        if state is State.AUTO_RESTART:
+            needed = (
+                *self._dependencies.required[self._plan.name],
+                *self._plan.relations.requisite,
+            )
+            return status.start_failed and name in needed
         if state is not State.WAITING:
             return state in STARTING or state in ENDING - AT_REST
         others = self._dependencies.predecessors
@@ -66,7 +78,9 @@ class RelatedUnits:
         for name in self._dependencies.required[self._plan.name]:
             status = self._own_unit.sibling(name).status()
             if name in earlier and (
-                status.state is State.FAILED or status.result in _START_PREVENTED
+                status.state is State.FAILED
+                or status.start_failed
+                or status.result in _START_PREVENTED
             ):
                 return True
         for name in self._plan.relations.requisite:
@@ -87,13 +101,32 @@ class RelatedUnits:
                 return False
         return True
 
-    def notify_bound(self) -> None:
+    def notify_bound(self, *, start_failed: bool) -> None:
         """Notify the units bound to this one that it has stopped, although it will restart."""
-        for name, relations in unit_directory.relations(self._own_unit.directory).items():
-            if self._plan.name in relations.binds_to:
-                other = self._own_unit.sibling(name)
-                with contextlib.suppress(FileNotFoundError), other.locked():
-                    other.send(BOUND_UNIT_STOPPED, self._plan.name)
+        own = self._plan.name
+        relations = unit_directory.relations(self._own_unit.directory)
+        dependencies = Dependencies(relations)
+        stopped = set()
+        for name in (name for name in relations if own in relations[name].binds_to):
+            other = self._own_unit.sibling(name)
+            with contextlib.suppress(FileNotFoundError), other.locked():
+                status = other.status()
+                waits = status.state is State.WAITING and own in dependencies.predecessors[name]
+                if start_failed and waits:
+                    # That unit has not started, and waits for the retry.
+                    continue
+                ends_by_itself = status.state in ENDING and not status.asked
+                if other.send(BOUND_UNIT_STOPPED, own) and not ends_by_itself:
+                    stopped.add(name)
+        # If the binding is mutual, the other unit's stop ends this unit too.
+        required = dependencies.required[own].keys() - self._plan.relations.binds_to
+        self._stopped_sidekicks = stopped & required
+
+    def stopped_sidekicks(self) -> list[UnitDirectory]:
+        """Return the required units that this unit's last exit has stopped, in start order."""
+        own = self._plan.name
+        names = self._dependencies.started_with(own, lambda name: name in self._stopped_sidekicks)
+        return [self._own_unit.sibling(name) for name in names if name != own]
 
     def wait_for_stops(self, names: Iterable[str]) -> None:
         """Watch the units that must stop before this one."""

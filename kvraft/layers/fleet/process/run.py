@@ -46,6 +46,8 @@ from kvraft.layers.fleet.process.unit_directory import (
 
 # The interval between checks of the units that must start first.
 DEPENDENCY_POLL_S: Final = 0.1
+# poll(2) rejects a timeout above 24 days, so a later deadline takes several polls.
+_MAX_POLL_S: Final = 86400.0
 _EXEC_CONDITION: Final = "ExecCondition"
 # If ExecCondition= exits with one of these codes, the unit is skipped and does not fail.
 _SKIP_EXIT_CODES: Final = range(1, 255)
@@ -171,7 +173,7 @@ class Run:
     def _poll_once(self) -> None:
         timeout_ms = None
         if self._deadline_s is not None:
-            timeout_ms = max(0.0, (self._deadline_s - time.monotonic()) * 1000)
+            timeout_ms = min(max(0.0, self._deadline_s - time.monotonic()), _MAX_POLL_S) * 1000
         for descriptor, _ in self._poll.poll(timeout_ms):
             if descriptor == self._command_pipe:
                 self._read_commands()
@@ -375,8 +377,24 @@ class Run:
     # --- the actions of the states
 
     def _enter_waiting(self) -> Event | None:
+        self._status = self._status._replace(start_failed=False)
         self._related.read_relations()
+        # The stop of a required unit also stops this one, so no stopped sidekick returns.
+        if not self._status.asked:
+            for sidekick in self._related.stopped_sidekicks():
+                self._restart_sidekick(sidekick)
         return self._wait_for_dependencies()
+
+    def _restart_sidekick(self, sidekick: UnitDirectory) -> None:
+        # A sidekick with After= waits only if the saved status shows that this unit is starting.
+        self._save_status()
+        # The sidekick's runner must not become a process of this unit.
+        processes.adopt_orphans(False)
+        try:
+            jobs.start_alone(sidekick)
+        except (KvraftError, OSError) as error:
+            self._log(f"{self._plan.name}: Failed to start {sidekick.name}: {error}")
+        processes.adopt_orphans()
 
     def _wait_for_dependencies(self) -> Event | None:
         """Wait for other units; then check all that may prevent a start."""
@@ -492,10 +510,10 @@ class Run:
 
     def _schedule_restart(self) -> Event | None:
         restarts = self._status.restarts + 1
+        self._status = self._status._replace(restarts=restarts, start_failed=not self._was_active)
         self._was_active = False
-        self._status = self._status._replace(restarts=restarts)
         self._log(f"{self._plan.name}: Scheduled restart job, restart counter is at {restarts}.")
-        self._related.notify_bound()
+        self._related.notify_bound(start_failed=self._status.start_failed)
         return None
 
     def _starts_too_often(self) -> bool:

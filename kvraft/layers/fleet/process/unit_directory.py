@@ -78,6 +78,9 @@ class Status(NamedTuple):
     processes: tuple[Process, ...] = ()  # the commands other than the main one
     asked: bool = False  # a stop was requested
     restarts: int = 0
+    # The last attempt failed before the unit became active, and a restart was scheduled. Runners
+    # before 0.15.0 do not report this.
+    start_failed: bool = False
     private: str = ""  # see `execution.make_private_tmp`
     # The monotonic times of recent starts, which count towards the start limit.
     starts_s: tuple[float, ...] = ()

@@ -99,6 +99,14 @@ def test_variables_are_expanded_unless_command_is_literal(word, found):
     assert arguments(Command(("/bin/a", word), literal=True), environ) == ["/bin/a", word]
 
 
+@pytest.mark.parametrize(
+    ("value", "words"),
+    [("Bob's shop", ["Bobs shop"]), (' a 19" rack ', ["a", "19 rack "]), ("'", [""])],
+)
+def test_end_of_a_value_closes_its_quote(value, words):
+    assert arguments(Command(("/bin/a", "$A", "b")), {"A": value}) == ["/bin/a", *words, "b"]
+
+
 @pytest.mark.ci
 @settings(max_examples=50)
 @given(st.lists(st.text("ab \t\\\"'$%;x0é中", max_size=9), max_size=4))

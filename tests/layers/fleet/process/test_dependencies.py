@@ -8,7 +8,8 @@ from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import State
 from kvraft.layers.fleet.process.plan import Relations
-from kvraft.layers.fleet.process.unit_directory import STATUS, Status, start_id
+from kvraft.layers.fleet.process.processes import descendants
+from kvraft.layers.fleet.process.unit_directory import START, STATUS, Status, start_id
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import write_script
 from tests.layers.fleet.process.units import (
@@ -110,6 +111,69 @@ async def test_dependency_graph_resolves_relations_in_both_directions():
     assert found.stopped_with("a") == {"a": (), "b": ()}, "units in a cycle do not wait"
     assert found.waits_for("a", "b", ["a", "b"])
     assert not found.waits_for("a", "b", ["a"])
+
+
+async def test_binds_to_orders_the_start_unless_it_forms_a_cycle():
+    found = Dependencies(
+        {
+            "sidekick": Relations(binds_to=("a",)),
+            "a": Relations(binds_to=("b",), requires=("setup",), after=("setup",)),
+            "b": Relations(binds_to=("a",), after=("setup",)),
+        }
+    )
+    assert found.started_with("sidekick", bool) == ["setup", "a", "b", "sidekick"]
+
+
+async def test_restart_brings_back_only_the_required_sidekick_that_it_stopped(backend, tmp_path):
+    bound = f"BindsTo={LEADER}\nAfter={LEADER}"
+    job = ("Type=oneshot", "ExecStart=/bin/true")
+    others = {
+        "setup.service": service(*job),
+        "finished.service": service(*job, unit=bound),
+        "wanted.service": service(SLEEP, unit=bound),
+    }
+    for name, file in others.items():
+        await backend.load(name, file)
+    gate = tmp_path / "gate"
+    stop = f"ExecStop=/bin/sh -c 'until test -e {gate}; do sleep 0.05; done'"
+    await backend.load(FOLLOWER, service(SLEEP, stop, unit=f"{bound}\nRequires=setup.service"))
+    needs = f"Requires={FOLLOWER} finished.service\nWants=wanted.service"
+    await start(backend, LEADER, SLEEP, "Restart=always", "RestartSec=1h", unit=needs)
+    leader, follower = unit_in(tmp_path, LEADER), unit_in(tmp_path, FOLLOWER)
+    for name in (FOLLOWER, "wanted.service"):
+        await wait_for_state(backend, name, "running")
+    await at_rest(unit_in(tmp_path, "finished.service"))
+
+    async def crash_and_restart(sidekick_state):
+        os.kill(leader.status().main.pid, 9)
+        await wait_for_state(backend, LEADER, "auto-restart")
+        await wait_for_state(backend, FOLLOWER, sidekick_state)
+        leader.send(START)  # skips the delay
+        await wait_for_state(backend, LEADER, "running")
+
+    for _ in range(2):
+        await crash_and_restart("stop")
+    gate.touch()
+    await wait_for_state(backend, FOLLOWER, "running")
+    await crash_and_restart("dead")
+    await wait_for_state(backend, FOLLOWER, "running")
+    assert follower.status().runner not in descendants(leader.status().runner)
+    for name in others:
+        assert (await logged(backend, name)).count(f"Starting {name}...") == 1
+
+
+@pytest.mark.parametrize("option", ["Requires", "BindsTo", "Requisite"])
+async def test_unit_waits_until_a_retry_of_its_dependency_succeeds(backend, tmp_path, option):
+    is_fixed = f"ExecStartPre=/usr/bin/test -e {tmp_path}/fixed"
+    retries = ("Restart=on-failure", "RestartSec=200ms", "StartLimitBurst=0")
+    await start(backend, LEADER, is_fixed, SLEEP, *retries)
+    await start(backend, FOLLOWER, is_fixed, SLEEP, unit=f"{option}={LEADER}\nAfter={LEADER}")
+    count = unit_in(tmp_path, LEADER).status().restarts + 2
+    line = f"{LEADER}: Scheduled restart job, restart counter is at {count}."
+    await wait_for_line(backend, LEADER, line)
+    assert (await backend.states([FOLLOWER]))[FOLLOWER].start_job == "queued"
+    (tmp_path / "fixed").touch()
+    assert await wait_for_state(backend, FOLLOWER, "running", "failed") == "running"
 
 
 # --- The units from fleet's documentation, with stubs for the commands that they run --------------

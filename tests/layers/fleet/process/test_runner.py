@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import errno
+import json
 import os
 import signal
 import sys
@@ -17,7 +18,7 @@ import pytest
 from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.model import Machine
-from kvraft.layers.fleet.process import processes
+from kvraft.layers.fleet.process import jobs, processes
 from kvraft.layers.fleet.process.processes import kill_marked
 from tests.layers.fleet.fleets import a_fleet, a_unit, bring_up
 from tests.layers.fleet.process.units import (
@@ -25,6 +26,7 @@ from tests.layers.fleet.process.units import (
     backend_in,
     is_alive,
     logged,
+    may_change_rights,
     service,
     start,
     unit_in,
@@ -167,6 +169,45 @@ async def test_start_during_stop_runs_after_stop_completes(backend, tmp_path):
     await wait_for_line(backend, NAME, "second")
 
 
+# Stands in for a fleetd that has much to pass on.
+DAEMON = """
+import os, signal, sys
+from kvraft.layers.fleet.process import jobs
+os.setgroups([4242])
+os.umask(0)
+os.environ["FLEET_ETCD_PASSWORD"] = "secret"
+os.dup2(os.open(sys.argv[1], os.O_RDONLY), 42)
+signal.signal(signal.SIGHUP, signal.SIG_IGN)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+jobs.start(*sys.argv[1:])
+"""
+
+
+@pytest.mark.skipif(not may_change_rights(), reason="this user cannot switch users")
+@pytest.mark.parametrize(
+    ("option", "gid", "groups"),
+    [("", "65534", "65534"), ("Group=7", "7", "7"), ("SupplementaryGroups=8", "65534", "8 65534")],
+)
+async def test_unit_of_a_user_inherits_nothing_from_fleetd(backend, tmp_path, option, gid, groups):
+    commands = "ExecStart=/bin/cat /proc/self/status ; /usr/bin/env ; /bin/ls /proc/self/fd"
+    await backend.load(NAME, service("Type=oneshot", "User=65534", option, commands))
+    unit = unit_in(tmp_path, NAME)
+    daemon = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", DAEMON, unit.directory, NAME
+    )
+    assert await daemon.wait() == 0
+    assert await at_rest(unit) == "dead"
+    entries = [json.loads(each) async for each in backend.journal(NAME, 1000, output="json")]
+    lines = [" ".join(entry["MESSAGE"].split()) for entry in entries]
+    expected = {"Uid:" + " 65534" * 4, "Gid:" + f" {gid}" * 4, f"Groups: {groups}", "Umask: 0022"}
+    expected |= {f"{name}: {0:016}" for name in ("CapPrm", "CapEff", "CapAmb", "SigBlk")}
+    assert expected <= set(lines)
+    [ignored] = (int(line.split()[1], 16) for line in lines if line.startswith("SigIgn:"))
+    assert not ignored & 1 << signal.SIGHUP - 1
+    assert not [line for line in lines if line.startswith(("FLEET_ETCD", "HOME=/root"))]
+    assert [line for line in lines if line.isdecimal()] == ["0", "1", "2", "3"], "3 is of ls"
+
+
 def late_imports(path):
     """The lines of a file on which functions import something."""
     tree = parse(Path(path).read_text("utf-8"))
@@ -271,6 +312,26 @@ async def test_unit_killed_with_its_runner_restarts_up_to_start_limit(backend, t
     kill_all(tmp_path)
     assert await wait_for_state(backend, NAME, "running", "failed") == "failed"
     assert f"{NAME}: Start request repeated too quickly." in await logged(backend, NAME)
+
+
+async def test_failed_respawn_fails_only_its_unit(backend, tmp_path, monkeypatch):
+    await run(backend, SLEEP)
+    kill_all(tmp_path)
+    monkeypatch.setattr(jobs, "_RUNNER_MODULE", "missing")
+    assert list(await backend.units()) == [NAME]
+    assert (await backend.states([NAME]))[NAME].active == "failed"
+    assert sum("Failed to restart" in line for line in await logged(backend, NAME)) == 1
+
+
+async def test_failed_adoption_does_not_report_the_unit_as_stopped(backend, tmp_path, monkeypatch):
+    await run(backend, SLEEP)
+    main = kill_runner(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(jobs, "_RUNNER_MODULE", "missing")
+        with pytest.raises(BackendError, match="cannot start the runner"):
+            await backend.states([NAME])
+    assert (await backend.states([NAME]))[NAME].sub == "running"
+    assert is_alive(main)
 
 
 async def test_unit_killed_with_fleetd_must_be_loaded_again(tmp_path):

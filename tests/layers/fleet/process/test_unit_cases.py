@@ -1,6 +1,7 @@
 """Units must reach the same state on a real systemd and on the process backend.
 
 `unitcases.txt` lists the units, the actions on them, and their expected states and output.
+`interactions.txt` continues it for the nightly tier, and has the differences that the manual lists.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,7 +28,9 @@ from tests.layers.fleet.process.units import FILES, PAUSE_S, backend_in, may_cha
 
 pytestmark = pytest.mark.ci
 
-_FILE = Path(__file__).with_name("unitcases.txt")
+TABLES = ["unitcases.txt", pytest.param("interactions.txt", marks=pytest.mark.slow)]
+MANUAL = Path(__file__).parents[4] / "docs" / "units.md"
+NONBLOCKING = {"queue": "start", "queue-stop": "stop"}
 SETTLE_TIMEOUT_S = 60.0  # generous, for a busy machine
 UNSETTLED = {state for state in State if ACTIVE_STATE[state].endswith("activating")} | {
     State.WAITING
@@ -45,9 +49,10 @@ class Case(NamedTuple):
     title: str
     steps: list[list[str]]
     units: dict[str, Unit]
+    difference: str  # a row of the manual, or ""
 
 
-def cases(directory):
+def cases(directory, table, backend):
     """Load all cases, and write the files that they need into the directory."""
     directory.chmod(0o755)
     for name, text in FILES.items():
@@ -56,13 +61,15 @@ def cases(directory):
         (directory / "open").mkdir()
         _make_root(directory / "root")
     text = (
-        _FILE.read_text()
+        Path(__file__)
+        .with_name(table)
+        .read_text()
         .replace("@D", str(directory))
         .replace("@U", directory.name)
         # not the environment's, which may lie in /tmp: machines have one of their own
         .replace("@P", os.path.realpath(sys.executable))
     )
-    return [_case(part) for part in text.split("\n== ")[1:]]
+    return [_case(part, backend) for part in text.split("\n== ")[1:]]
 
 
 def _make_root(directory):
@@ -77,21 +84,23 @@ def _make_root(directory):
         shutil.copy(library, target)
 
 
-def _case(text):
+def _case(text, backend):
     header, *parts = text.split("\n-- ")
     title, *steps = header.splitlines()
-    units = dict(map(_unit, parts))
-    return Case(title, list(_steps(steps)) or [["start", next(iter(units))]], units)
+    difference = steps.pop(0).removeprefix("! ") if "\n! " in header else ""
+    units = dict(_unit(part, backend) for part in parts)
+    return Case(title, list(_steps(steps)) or [["start", next(iter(units))]], units, difference)
 
 
 def _steps(lines):
     return (line.removeprefix("$ ").split() for line in lines if line)
 
 
-def _unit(text):
-    header, *lines = text.splitlines()
-    name, _, state = header.rpartition(": ")
-    file = "\n".join(line for line in lines if not line.startswith("> "))
+def _unit(text, backend):
+    header, *lines = text.replace(f"\n{backend}> ", "\n> ").splitlines()
+    name, _, states = header.rpartition(": ")
+    state = states.split(" | ")[0 if backend == "systemd" else -1]
+    file = "\n".join(line for line in lines if not re.match(r"\w*> ", line))
     message = [line.removeprefix("> ") for line in lines if line.startswith("> ")]
     return name, Unit(f"{file}\n", state, message)
 
@@ -127,12 +136,35 @@ async def run_on_processes(case, backend, directory):
     for name, unit in case.units.items():
         await backend.load(name, parse(unit.text))
     for action, *names in case.steps:
-        for name in names:
-            if action != "wait":
-                await getattr(backend, action)(name)
-        for unit in (unit_in(directory, name) for name in names):
-            while unit.status().state in UNSETTLED:  # noqa: ASYNC110
+        if action == "touch":
+            (directory / names[0]).touch()
+        elif action == "lines":
+            while not have_lines(await results_on_processes(names[1:], backend), *names):  # noqa: ASYNC110
                 await asyncio.sleep(PAUSE_S)
+        elif action != "wait":
+            for name in names:
+                await getattr(backend, NONBLOCKING.get(action, action))(name)
+        if action in ("start", "stop", "wait"):
+            for unit in (unit_in(directory, name) for name in names):
+                while unit.status().state in UNSETTLED:  # noqa: ASYNC110
+                    await asyncio.sleep(PAUSE_S)
+
+
+def run_on_systemd(case, machine):
+    for action, *names in case.steps:
+        if action == "touch":
+            (machine.directory / names[0]).touch()
+        elif action == "lines":
+            while not have_lines(results_on_systemd(expected_results([case]), machine), *names):
+                time.sleep(PAUSE_S)
+        elif action in NONBLOCKING:
+            machine.systemctl("--no-block", NONBLOCKING[action], *names)
+        elif action != "wait":
+            machine.systemctl(action, *names)
+
+
+def have_lines(results, count, *names):
+    return all(len(results[name][1]) >= int(count) for name in names)
 
 
 async def results_on_processes(names, backend):
@@ -161,9 +193,12 @@ def results_on_systemd(expected, machine):
 
 @pytest.mark.skipif(not may_change_rights(), reason="this user cannot create mount namespaces")
 @pytest.mark.asyncio
-async def test_cases_reach_expected_state_on_process_backend(directory):
-    all_cases = cases(directory)
-    async with backend_in(directory) as backend:
+@pytest.mark.parametrize("table", TABLES)
+async def test_cases_reach_expected_state_on_process_backend(directory, table):
+    all_cases = cases(directory, table, "process")
+    async with backend_in(directory) as backend, AsyncExitStack() as stack:
+        # Some units do not stop before this file exists.
+        stack.callback((directory / "finished").touch)
         await asyncio.gather(*(run_on_processes(case, backend, directory) for case in all_cases))
         deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
         while (
@@ -176,16 +211,16 @@ async def test_cases_reach_expected_state_on_process_backend(directory):
 
 
 @pytest.mark.skipif(bool(machines.missing()), reason=machines.missing())
-def test_cases_reach_expected_state_on_systemd(directory):
-    """Verifies the expectations in `unitcases.txt` themselves."""
-    all_cases = cases(directory)
+@pytest.mark.parametrize("table", TABLES)
+def test_cases_reach_expected_state_on_systemd(directory, table):
+    """Verifies the expectations themselves."""
+    all_cases = cases(directory, table, "systemd")
     units = {name: unit.text for case in all_cases for name, unit in case.units.items()}
     with machines.Machine(directory, "d4" * 16, units) as machine:
         machine.systemctl("enable", "wanted.service")
         machine.systemctl("daemon-reload")
-        for action, *names in (step for case in all_cases for step in case.steps):
-            if action != "wait":
-                machine.systemctl(action, *names)
+        for case in all_cases:
+            run_on_systemd(case, machine)
         deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
         while (
             found := results_on_systemd(expected_results(all_cases), machine)
@@ -194,3 +229,15 @@ def test_cases_reach_expected_state_on_systemd(directory):
                 break
             time.sleep(PAUSE_S)
         assert differences(all_cases, found) == ""
+
+
+def test_backends_differ_exactly_where_the_manual_says(directory):
+    section = MANUAL.read_text().partition("## Differences from systemd")[2].partition("\n## ")[0]
+    _header, *listed = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
+    differing = set()
+    for table in ("unitcases.txt", "interactions.txt"):
+        ours = cases(directory, table, "process")
+        differing |= {
+            each.difference for each in cases(directory, table, "systemd") if each not in ours
+        }
+    assert differing == set(listed)

@@ -25,6 +25,14 @@ with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as speaking:
 os.execlp("sleep", "sleep", "1000")
 """,
     "end": "echo $1 $SERVICE_RESULT $EXIT_CODE $EXIT_STATUS\n",
+    "await": 'until test -e "${0%/*}/$1"; do sleep 0.1; done\n',
+    "crash": 'echo ran; exec 2>/dev/null; until rm "${0%/*}/$1"; do sleep 0.1; done; exit 1\n',
+    "quotes": r"""TITLE="Bob's shop"
+SIZE='a 19" rack '
+MIXED="'a b' 'c \"d\""
+LONE="'"
+ESCAPES='\x41 \d'
+""",
 }
 
 
