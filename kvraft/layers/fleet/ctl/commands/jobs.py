@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -51,9 +51,9 @@ UNLOAD_TIMEOUT_S: Final = 10.0
 # settings or a port in use usually exits sooner.
 STEADY_S: Final = 5.0
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
-_MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
+_MAIN_PID: Final = re.compile(r"^ *Main PID: ([0-9]+)", re.MULTILINE)
 _MAIN_EXIT: Final = re.compile(
-    r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)"
+    r"^ *Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)", re.MULTILINE
 )
 _RESULT: Final = re.compile(r"^ *Active: .*\(Result: ([\w-]+)\)", re.MULTILINE)
 _STOP_COMMAND: Final = re.compile(r"^ *Process: [0-9]+ ExecStop=", re.MULTILINE)
@@ -221,12 +221,19 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         fleet = _wait_until_ended(context, name, flags.seconds("timeout"))
         unit = require_unit(fleet, name)
         reader = OutputReader(context, flags)
-        status = reader.status_text(fleet, unit)
+        # The job's own output follows the first blank line.
+        status = reader.status_text(fleet, unit).partition("\n\n")[0]
         code = _exit_status(fleet, name, status)
         reason = _failure_reason(fleet, unit, status) or _interruption(initial, fleet, unit, status)
         if code == SUCCESS and reason:
             context.warn(f"{name} has failed: {reason}")
             code = EXIT_NOT_REACHED
+        is_collected = "inactive-or-failed" in unit.file.values("Unit", "CollectMode")[-1:]
+        if code == SUCCESS and is_collected and not _MAIN_EXIT.search(status):
+            context.warn(
+                f"{name} may have failed: with CollectMode=inactive-or-failed, systemd discards "
+                "the exit status; remove that option"
+            )
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
@@ -276,7 +283,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> Fleet:
         state = fleet.states[name, unit.target]
         progress.show(f"{name} is {state.active} {state.sub}")
         has_run = has_run or state.active != "inactive"
-        if not has_run and _is_queued(context, unit):
+        if not has_run and _is_queued(context, unit, warnings):
             since_s = now_s
         elif _has_ended(fleet, name) and (has_run or is_reported):
             if unit.fails_with():
@@ -286,6 +293,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> Fleet:
             if _has_ended(whole := read_fleet(context), name):
                 progress.show("")
                 return whole
+            _warn_of_retries(whole, unit, unit.bound_to(), warnings)
             since_s, has_run = now_s, False
     progress.show("")
     raise wait_failed(context, name, f"not finished after {timeout_s:g} s")
@@ -300,16 +308,28 @@ def _has_ended(fleet: Fleet, name: str) -> bool:
     return is_over and state.start_job != StartJob.QUEUED
 
 
-def _is_queued(context: Context, unit: Unit) -> bool:
+def _is_queued(context: Context, unit: Unit, warnings: Warnings) -> bool:
     """True while a unit of the fleet that is ordered before this one is starting.
 
     This covers the daemons that do not report `start_job`.
     """
     if not (earlier := unit.ordered_after()):
         return False
-    states = read_fleet(context, "states", only=earlier).states
-    found = (states.get((name, unit.target)) for name in earlier)
+    fleet = read_fleet(context, "states", only=earlier)
+    _warn_of_retries(fleet, unit, earlier, warnings)
+    found = (fleet.states.get((name, unit.target)) for name in earlier)
     return any(state is not None and state.active == "activating" for state in found)
+
+
+def _warn_of_retries(fleet: Fleet, unit: Unit, others: Set[str], warnings: Warnings) -> None:
+    """Name the units whose automatic restarts may delay a job indefinitely."""
+    for name in sorted(others):
+        state = fleet.states.get((name, unit.target))
+        if state is not None and state.sub == "auto-restart":
+            warnings.warn(
+                f"waiting for {name}, which has exited and will restart; "
+                f"see: fleetctl status {name}"
+            )
 
 
 def _failure_reason(fleet: Fleet, unit: Unit, status: str) -> str:
@@ -331,12 +351,22 @@ def _interruption(initial: Fleet, fleet: Fleet, unit: Unit, status: str) -> str:
         state = fleet.states.get((name, unit.target))
         if name in unit.fails_with() and state is not None and state.active == "failed":
             return f"it was stopped because {name} has failed"
-        desired = fleet.units[name].desired if name in fleet.units else None
-        was_launched = initial.units[name].desired is DesiredState.LAUNCHED
-        if was_launched and desired is not DesiredState.LAUNCHED:
+        if _was_stopped(initial.units[name], fleet.units.get(name), unit.target):
             return f"it was stopped together with {name}"
     found = _MAIN_EXIT.search(status)
     return "a signal has killed it" if found and found[1] != "exited" else ""
+
+
+def _was_stopped(before: Unit, now: Unit | None, machine: str) -> bool:
+    """True if a unit that a job on this machine requires is no longer launched."""
+    if before.desired is not DesiredState.LAUNCHED:
+        return False
+    if now is None:
+        return True
+    # The engine makes an earlier job `loaded` when it moves it. The later job starts it again.
+    if before.once and before.target != machine and now.target == machine:
+        return now.desired is DesiredState.INACTIVE
+    return now.desired is not DesiredState.LAUNCHED
 
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:

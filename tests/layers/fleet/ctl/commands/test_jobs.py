@@ -1,5 +1,7 @@
 """wait, roll, run and tail on a fleet in memory."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus
@@ -231,6 +233,8 @@ def test_run_warns_if_the_daemon_cannot_prevent_a_rerun(fleet, files):
     [
         ("", "Active: inactive (dead) (Result: dependency)", 1),
         ("", "Active: inactive (dead)\n\nJan 01 host job[7]: Active: (Result: timeout)", 0),
+        ("", "Active: inactive (dead)\n\njob[7]: a\n  Main PID: 9 (code=exited, status=3)", 0),
+        ("", "Process: 7 ExecStart=/bin/grep Main PID: 9 (code=exited, status=3)", 0),
         ("", "Active: failed (Result: timeout)\n Main PID: 7 (code=killed, signal=TERM)", 143),
         ("", "Active: inactive (dead)\n Main PID: 7 (code=killed, status=15/TERM)", 1),
         ("RuntimeMaxSec=1", "Active: failed (Result: timeout)\n Process: 8 ExecStop=/bin/x", 1),
@@ -254,6 +258,45 @@ def test_run_fails_if_its_job_stops_with_a_required_unit(fleet, files, option, c
         4, lambda: fleet.final_states.update({"job.service": ("loaded", "inactive", "dead")})
     )
     assert fleetctl(fleet, "run", "job").code == code
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("once", "target", "code"), [(1, "bbbbbbbb22", 0), (1, "aaaaaaaa11", 1), (0, "bbbbbbbb22", 1)]
+)
+def test_run_tells_the_move_of_an_earlier_job_from_a_stop(fleet, files, once, target, code):
+    prep = "prep.service"
+    fleet.run(prep)
+    fleet.units[prep] = replace(fleet.units[prep], once=once)
+    (files / "job.service").write_text(f"[Unit]\nRequires={prep}\n[X-Fleet]\nMachineOf={prep}\n")
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    loaded = replace(fleet.units[prep], desired=DesiredState.LOADED, once=0, target=target)
+    fleet.later(3, lambda: fleet.units.update({prep: loaded}))
+    fleet.later(
+        8, lambda: fleet.final_states.update({"job.service": ("loaded", "inactive", "dead")})
+    )
+    assert fleetctl(fleet, "run", "job").code == code
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("status", ["", "Main PID: 7 (code=exited, status=0/SUCCESS)"])
+def test_run_warns_if_systemd_has_discarded_the_status(fleet, files, status):
+    (files / "job.service").write_text("[Unit]\nCollectMode=inactive-or-failed\n")
+    fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
+    fleet.statuses["job.service"] = UnitStatus(status, 3)
+    result = fleetctl(fleet, "run", "job")
+    assert (result.code, "CollectMode" in result.err) == (0, not status)
+
+
+@pytest.mark.ci
+def test_run_says_once_that_it_waits_for_a_retry(files):
+    fleet = FakeFleet(Machine("aaaaaaaa11", "10.0.0.1"))
+    fleet.final_states["db.service"] = ("loaded", "activating", "auto-restart")
+    fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
+    fleet.run("db.service")
+    (files / "job.service").write_text("[Unit]\nRequires=db.service\nAfter=db.service\n")
+    warning, _ = fleetctl(fleet, "run", "--timeout=9s", "job").err.splitlines()
+    assert warning.startswith("waiting for db.service, which has exited and will restart")
 
 
 @pytest.mark.ci
