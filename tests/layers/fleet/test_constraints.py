@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.constraints import local_units, rejection_reasons
+from kvraft.layers.fleet.constraints import Placement, local_units, rejection_reasons
 from kvraft.layers.fleet.requirements import Glob, Requirements, check, read
 from kvraft.layers.fleet.requirements import unknown_options as unknown
 from kvraft.layers.fleet.unit_file import parse
@@ -14,6 +14,8 @@ from tests.layers.fleet.fleets import read_fleet
     [
         ("machine m1 \n x.service", {}),
         ("machine m1 \n x.service MachineID=m1", {}),
+        ("machine 0123456789 \n x.service MachineID=0123456789", {}),
+        ("machine m12 \n x.service MachineID=m1", {"m12": "does not match MachineID=m1"}),
         (
             """
             machine 0123456789abcdef
@@ -106,6 +108,14 @@ from tests.layers.fleet.fleets import read_fleet
 def test_rejection_reasons_name_the_violated_constraint(fleet, reasons):
     found = read_fleet(fleet)
     assert rejection_reasons(found, found.units["x.service"]) == reasons
+
+    # The scheduler filters the machines before it checks them, and must miss no eligible machine.
+    unit = found.units["x.service"]
+    for name, machine in found.machines.items():
+        if not unit.needs.is_global:
+            placement = Placement(found.units.values(), {name: machine})
+            placement.remove(unit.name)
+            assert placement.best_machine(unit) == ("" if name in reasons else name)
 
 
 @pytest.mark.parametrize(
