@@ -53,6 +53,10 @@ from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, remo
 _DOCKER_BRIDGE: Final = "docker0"
 _DEVICE_PREFIX: Final = "flannel"
 _LOOPBACK: Final = "lo"
+_NOT_CHECKED: Final = (
+    "not checked, because no packet was sent: firewalls, the path's MTU, and the other hosts\n"
+    "    ping a container on another host from a container here, also with large packets\n"
+)
 
 
 class _NotASubnetFile(CallerError):
@@ -230,6 +234,7 @@ async def check(
         write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
         write("no problems found on this host\n")
+    write(_NOT_CHECKED)
     return 1 if found else 0
 
 

@@ -56,7 +56,7 @@ Not in flanneld:
   -net-config JSON                write the network's configuration if there is none
   -keep-subnet                    reacquire a lost lease instead of exiting
   -status [-json]                 list all subnets and this host's routes to them
-  -check                          diagnose this host and print commands that fix the problems
+  -check                          diagnose this host's setup and print fixes; sends no test packet
   -cleanup                        remove a stopped daemon's device, routes, rules and subnet file
 Every option has an environment variable, such as FLANNELD_IP_MASQ=true for -ip-masq.
 """

@@ -147,6 +147,7 @@ async def test_status_check_and_cleanup_act_on_host_state(store, tmp_path, monke
         }
     ]
     assert "has no lease" in output[1]
+    assert output[-1].startswith("not checked")
     kernel.installed = set(HEALTHY.entries)
     assert await diagnostics.clean_up(options, kernel, output.append) == 0
     assert not kernel.installed
@@ -211,4 +212,7 @@ async def test_check_uses_the_lease_if_the_file_was_overwritten(store, tmp_path,
         await diagnostics.check(options, store, kernel, print)
     await store.set(f"{SUBNETS}/10.5.1.0-24", lease(1, 1).attributes.to_json())
     kernel.set_interfaces(*HEALTHY.interfaces)
-    assert await diagnostics.check(options, store, kernel, print) == 0
+    output = []
+    assert await diagnostics.check(options, store, kernel, output.append) == 0
+    assert output[0] == "no problems found on this host\n"
+    assert output[1].startswith("not checked, because no packet was sent: ")
