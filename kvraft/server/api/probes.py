@@ -23,8 +23,8 @@ from kvraft.server.http.router import Router, respond_plain_text
 
 # Every `write_rejection_reason` that is about the quota contains this word.
 NO_SPACE: Final = "NOSPACE"
-_AWAITS_V3: Final = "the v3 API of this new cluster is not enabled yet"
-_AWAITS_VOTE: Final = "this member is not a voter"
+AWAITS_V3: Final = "the v3 API of this new cluster is not enabled yet"
+AWAITS_VOTE: Final = "this member is not a voter"
 _GET: Final = (b"GET",)
 _NEEDS_QUORUM: Final = "linearizable_read"
 
@@ -99,7 +99,7 @@ def _serve_health(
     if is_local and cause in (TOO_STALE, STALLED):
         cause = ""
     if not (cause or is_local) and service.awaits_vote:
-        cause = _AWAITS_VOTE
+        cause = AWAITS_VOTE
 
     def respond(is_healthy: bool) -> None:
         metrics.health[is_healthy] += 1
@@ -125,7 +125,7 @@ def _etcd3_reason(service: Service, cause: str) -> str:
     """Return etcd's text for a failure, or else `cause`, which is empty for a failed read."""
     if cause.startswith(f"alarm {NO_SPACE}"):
         return f"ALARM {NO_SPACE}"
-    if cause in ("", _AWAITS_V3, _AWAITS_VOTE, TOO_STALE) and service.leader() is None:
+    if cause in ("", AWAITS_V3, AWAITS_VOTE, TOO_STALE) and service.leader() is None:
         return "RAFT NO LEADER"
     return cause or "RANGE ERROR:etcdserver: request timed out"
 
@@ -136,7 +136,7 @@ def _rejection_reason(
     reason = service.write_rejection_reason
     if reason and not (ignore_quota and NO_SPACE in reason):
         return reason
-    return _AWAITS_V3 if awaits_v3 is not None and awaits_v3() else ""
+    return AWAITS_V3 if awaits_v3 is not None and awaits_v3() else ""
 
 
 def _values(exchange: Exchange, name: bytes) -> list[str]:

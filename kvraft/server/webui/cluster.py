@@ -19,6 +19,7 @@ from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.lib.program.background import logged_task
+from kvraft.server.api.probes import AWAITS_V3, AWAITS_VOTE
 from kvraft.server.api.request_metrics import OTHER
 from kvraft.server.bootstrap.peer_documents import MAX_REPORT_BYTES, REPORT_PATH, NotServed
 from kvraft.server.bootstrap.shared_settings import shared_settings
@@ -37,9 +38,11 @@ MAX_AGE_S: Final = 5.0
 # A report lists at most this many observers, because more do not fit into the diagram.
 MAX_OBSERVERS: Final = 32
 
+DISK_HANGS: Final = "a sync has not finished within the request timeout; check this member's disk"
+READS_FAIL: Final = "quorum reads are slow or fail; check this member's disk, load and network"
 
-def report(running: RunningMember) -> dict[str, Any]:
-    """Return a member's report on itself."""
+
+def _report(running: RunningMember, alarm: str) -> dict[str, Any]:
     member, store = running.member, running.replica.store
     tree: dict[str, Any] = member.observer_stats(versions=True)
     http = running.client_port.metrics
@@ -53,7 +56,8 @@ def report(running: RunningMember) -> dict[str, Any]:
     return {
         "version": __version__,
         "raft": member.diagnostics.raft_status(),
-        "alarm": member.write_rejection_reason,
+        "alarm": alarm,
+        "rejectsWrites": bool(member.write_rejection_reason),
         "certificate": _next_expiry(running.config.certificates),
         "settings": shared_settings(running.config.replica, running.config.v3),
         "elections": member.elections(),
@@ -75,12 +79,22 @@ def _next_expiry(certificates: Certificates | None) -> dict[str, object] | None:
 
 
 class ClusterStatus:
-    """Combines the reports of all members."""
+    """Makes this member's report, and combines it with those of the other members."""
 
     def __init__(self, running: RunningMember) -> None:
         self._running = running
         self._fetches: dict[int, asyncio.Task[None]] = {}  # in progress
         self._outcomes: dict[int, tuple[float, dict[str, Any]]] = {}  # with the time of each fetch
+        self._is_reading = False
+        # A failed quorum read causes an alarm until this time, or until a read succeeds.
+        self._read_alarm_until_s = 0.0
+
+    def report(self) -> dict[str, Any]:
+        """Return this member's report, and start the quorum read of `/health` for the next one."""
+        if not self._is_reading:
+            self._is_reading = True
+            self._running.member.confirm_quorum(self._on_read)
+        return _report(self._running, self._alarm())
 
     def document(self) -> dict[str, object]:
         """Return the body of `/ui/cluster`, and start fetching the reports that are due."""
@@ -92,7 +106,7 @@ class ClusterStatus:
         for info in member.members():
             state: dict[str, Any]
             if info.id == member.member_id:
-                state = {"report": report(self._running)}
+                state = {"report": self.report()}
             else:
                 state = self._state(info.id) if info.id in connected else {"fault": "unreachable"}
             names = {"id": format_id(info.id), "name": info.name or format_id(info.id)}
@@ -110,6 +124,26 @@ class ClusterStatus:
         for task in self._fetches.values():
             task.cancel()
         await asyncio.gather(*self._fetches.values(), return_exceptions=True)
+
+    def _on_read(self, has_succeeded: bool) -> None:
+        self._is_reading = False
+        self._read_alarm_until_s = 0.0 if has_succeeded else monotonic() + MAX_AGE_S
+
+    def _alarm(self) -> str:
+        """Return why this member is unhealthy, or "". It covers each failure of `/health`."""
+        member, replica = self._running.member, self._running.replica
+        if reason := member.write_rejection_reason:
+            return reason
+        if 1000 * member.metrics.pending_sync_s() > replica.settings.request_timeout_ms:
+            return DISK_HANGS
+        # The UI reports a missing leader itself, and the remaining alarms would hide that cause.
+        if not self._running.status().leader:
+            return ""
+        if self._running.v3 is not None and replica.awaits_v3():
+            return AWAITS_V3
+        if member.awaits_vote:
+            return AWAITS_VOTE
+        return READS_FAIL if monotonic() < self._read_alarm_until_s else ""
 
     def _state(self, member_id: int) -> dict[str, Any]:
         fetched_s, outcome = self._outcomes.get(member_id, (float("-inf"), {}))

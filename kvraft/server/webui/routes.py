@@ -90,16 +90,17 @@ class MemberRoutes:
         if self._status is not None:
             await self._status.stop()
 
-    def _report(self) -> bytes:
-        from kvraft.server.webui.cluster import report
-
-        return b"" if self._running.paused else json.dumps(report(self._running)).encode()
-
-    def _serve_cluster(self, exchange: MemberConnection) -> None:
+    def _load_status(self) -> ClusterStatus:
         from kvraft.server.webui.cluster import ClusterStatus
 
         self._status = self._status or ClusterStatus(self._running)
-        document = {**self._status.document(), "isForwarded": bool(exchange.field(b"via"))}
+        return self._status
+
+    def _report(self) -> bytes:
+        return b"" if self._running.paused else json.dumps(self._load_status().report()).encode()
+
+    def _serve_cluster(self, exchange: MemberConnection) -> None:
+        document = {**self._load_status().document(), "isForwarded": bool(exchange.field(b"via"))}
         exchange.respond(200, _NO_STORE + JSON, json.dumps(document).encode())
 
 

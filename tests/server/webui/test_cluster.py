@@ -7,6 +7,9 @@ import pytest
 from jepsen_like.cluster.members import call, wait_until
 from kvraft import __version__
 from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
+from kvraft.core.replica.replica import Replica
+from kvraft.server.monitoring.metrics import Metrics
+from kvraft.server.runtime.member import Member
 from kvraft.server.webui import cluster as status
 from kvraft.testing import AsyncCluster, Cluster
 
@@ -14,8 +17,8 @@ from kvraft.testing import AsyncCluster, Cluster
 class PatchableCluster(SyncProxy, PortalOwner):
     """Three members in this process, where `monkeypatch` reaches them."""
 
-    def __init__(self) -> None:
-        super().__init__(Portal(), AsyncCluster(3, ui="read"))
+    def __init__(self, **options) -> None:
+        super().__init__(Portal(), AsyncCluster(3, ui="read", **options))
         self._own_portal(self._portal)
         self._portal.on_close(self._wrapped.close)
         self._portal.call(self._wrapped.start)
@@ -71,6 +74,32 @@ def test_a_stalled_member_is_unresponsive() -> None:
         wait_until("m3 is marked", lambda: members(url)["m3"].get("fault") == "unresponsive")
         cluster.resume("m3")
         wait_until("m3 reports again", lambda: "m3" in reports(url))
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("no_delay")
+@pytest.mark.parametrize(
+    ("fault", "alarm"),
+    [
+        ((Metrics, "pending_sync_s", lambda _: 1000), status.DISK_HANGS),
+        ((Member, "read_barrier", lambda _, done: None), status.READS_FAIL),
+        ((Member, "awaits_vote", True), status.AWAITS_VOTE),
+        ((Replica, "awaits_v3", lambda _: True), status.AWAITS_V3),
+    ],
+    ids=["disk", "reads", "vote", "v3"],
+)
+def test_each_cause_of_ill_health_is_an_alarm_while_it_lasts(monkeypatch, fault, alarm) -> None:
+    monkeypatch.setattr(status, "MAX_AGE_S", 1000)  # an alarm must not merely expire
+    with PatchableCluster(enable_v3=True) as cluster:
+
+        def alarms() -> list[tuple[str, bool]]:
+            found = reports(cluster.url("m1")).values()
+            return [(report["alarm"], report["rejectsWrites"]) for report in found]
+
+        with monkeypatch.context() as patch:
+            patch.setattr(*fault)
+            wait_until("all have the alarm", lambda: alarms() == 3 * [(alarm, False)])
+        wait_until("the alarms have ended", lambda: alarms() == 3 * [("", False)])
 
 
 def test_reports_are_cached_across_requests(monkeypatch) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 import subprocess
+from contextlib import ExitStack
 
 import pytest
 
 from jepsen_like.cluster import members as processes
+from jepsen_like.cluster import strace
 from kvraft import __version__
 from tests.server.webui import demo
 from tests.server.webui.conftest import (
@@ -125,6 +127,28 @@ def test_all_observers_are_counted_and_a_stalled_member_is_marked(page, cluster)
     expect(node(page, observer)).to_contain_text("state unknown")
     cluster.resume(other)
     expect(node(page, observer)).to_contain_text("in sync")
+
+
+@pytest.mark.slow
+def test_a_followers_hung_disk_degrades_a_quiet_cluster_until_it_recovers(context, tmp_path):
+    with processes.Cluster(processes.KVRAFT, 3, tmp_path) as cluster, context.new_page() as page:
+        sick, other = cluster.start().followers()
+        heading = page.get_by_role("heading", level=1)
+        with ExitStack() as fault:
+            try:
+                fault.enter_context(strace.delayed_syncs(sick.pid, strace.HUNG_S))
+            except OSError as error:
+                pytest.skip(f"strace cannot attach: {error}")
+            processes.wait_until(
+                "a write succeeds",
+                lambda: page.request.post(f"{other.client_url}/v2/keys/a").ok,
+            )
+            assert page.request.get(f"{sick.client_url}/health").status == 503
+            for member in (sick, other):
+                visit(page, member.client_url)
+                expect(page.locator(".alarms")).to_contain_text(f"{sick.name}a sync has not")
+                expect(heading).to_contain_text("Degraded")
+        expect(heading).to_contain_text("Healthy")
 
 
 @pytest.mark.slow
