@@ -49,12 +49,21 @@ export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** A text in UTF-8, as a string with one character per byte. */
 export const utf8Bytes = (text) => unescape(encodeURIComponent(text.toWellFormed()));
 
+const abortedRead = () =>
+  Object.assign(new ConnectionError("Reconnecting …"), { isOutdated: true });
+
+/** Describe a failure that leaves the outcome of a write unknown. */
+const withOutcome = (text, isWrite) =>
+  isWrite ? `${text} The change may have been applied.` : text;
+
 /** Await a response or its body. Browsers report a lost connection as a TypeError. */
 export async function receive(promise, isWrite) {
   try {
     return await promise;
   } catch (error) {
-    const text = `Cannot reach the member.${isWrite ? " The change may have been applied." : ""}`;
+    // If a body is aborted, Firefox and WebKit throw this instead of the signal's reason.
+    if (error.name === "AbortError") throw abortedRead();
+    const text = withOutcome("Cannot reach the member.", isWrite);
     throw error instanceof TypeError ? new ConnectionError(text) : error;
   }
 }
@@ -63,7 +72,7 @@ let reads = new AbortController();
 
 /** End the pending reads of the display, which may wait on dead connections. */
 export function abortReads() {
-  reads.abort(Object.assign(new ConnectionError("Reconnecting …"), { isOutdated: true }));
+  reads.abort(abortedRead());
   reads = new AbortController();
 }
 
@@ -84,7 +93,12 @@ export async function request(
     isWrite,
   );
   if (response.ok) return response;
-  const text = await receive(response.text());
+  let text = await receive(response.text());
+  // A member's errors are JSON or plain text.
+  if (response.headers.get("Content-Type")?.startsWith("text/html")) {
+    const { status } = response;
+    text = withOutcome(`A proxy responded with status ${status}.`, isWrite && status >= 500);
+  }
   let error;
   try {
     error = JSON.parse(text);

@@ -280,4 +280,5 @@ pollCluster((latest, isConnected) => {
   views.setStatus(status);
   drawOverview();
 });
-await route();
+// With a top-level `await`, WebKit would run retry.js before this module, and reload indefinitely.
+route();
