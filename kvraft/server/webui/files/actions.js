@@ -1,5 +1,6 @@
 // What a user can do with the selected key or directory. Each action resolves with null if it did
-// nothing, or with `{path, text}`: where to go and what to report, both optional.
+// nothing, or with `{path, text}`: where to go and what to report, both optional. An action
+// that has completed a write returns a path, or no text.
 
 import { isText, secondsLeft } from "./api.js";
 import { copyText, shellCommands } from "./commands.js";
@@ -56,7 +57,7 @@ export function createKey(space, directory) {
 
 function changeTtl(space, path, node) {
   const write = async ({ ttl }, _, signal) => {
-    const current = isDirectory(path) ? null : ((await space.read(path)) ?? node);
+    const current = isDirectory(path) ? null : ((await space.read(path, true)) ?? node);
     if (signal.aborted) return null;
     const content = current ? { value: current.value } : { dir: true };
     const conditions = current ? { prevIndex: current.modifiedIndex } : { prevExist: true };

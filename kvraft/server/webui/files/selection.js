@@ -60,12 +60,14 @@ export class Selection {
   #replaced = []; // the nodes that were shown before this one
   #hasNamesake = false; // a missing v3 key is also the name of a directory
   #needsFocus = false; // the focused element has been removed
+  #hasWritten = false; // the user has changed this key since opening it
   #pendingReads = 0;
   #isReadingLeases = false;
   #editor = null;
   #options = {}; // what the user has chosen for this key: isRaw, isWhole, and the index of a diff
   #box = byId("details");
-  #reloadSoon = throttle(POLL_MS, () => this.reload());
+  // The event of the user's own write can cause this read; see `#reloadAfterWrite`.
+  #reloadSoon = throttle(POLL_MS, () => this.reload({ quorum: this.#hasWritten }));
   #drawSoon = throttle(0, () => this.draw());
 
   constructor({ open, history, fail, notify, relist }) {
@@ -96,6 +98,7 @@ export class Selection {
     this.#revisions = { nodes: [] };
     this.#replaced = [];
     this.#hasNamesake = false;
+    this.#hasWritten = false;
     this.#options = {};
     this.#redraw();
     await this.reload();
@@ -108,7 +111,7 @@ export class Selection {
    * Read the selection again, keeping any edit in progress. A loaded directory is read only if
    * `isFresh`.
    */
-  async reload({ isFresh = false } = {}) {
+  async reload({ isFresh = false, quorum = false } = {}) {
     const [path, space, options] = [this.path, this.#space, this.#options];
     if (path === null) return;
     const isCurrent = () => options === this.#options;
@@ -116,7 +119,7 @@ export class Selection {
     try {
       const node = await (isDirectory(path)
         ? this.#directories[isFresh ? "reload" : "load"](path)
-        : space.read(path));
+        : space.read(path, quorum));
       if (!isCurrent()) return;
       if (node?.dir) return await this.open(`${path}/`, { replace: true });
       const needsRevisions = this.#node === undefined && !isDirectory(path);
@@ -135,6 +138,12 @@ export class Selection {
       this.#pendingReads--;
       this.#drawSoon();
     }
+  }
+
+  /** Behind a load balancer, a local read may reach a member that has not applied the write yet. */
+  #reloadAfterWrite() {
+    this.#hasWritten = true;
+    return this.reload({ quorum: true });
   }
 
   apply(events) {
@@ -400,10 +409,12 @@ export class Selection {
   async run(action) {
     try {
       const result = await withLogin(action);
-      if (result?.path) await this.open(result.path);
-      else if (result) await this.reload();
-      if (result) this.relist();
-      if (result?.text) this.notify(result.text);
+      if (!result) return;
+      if (result.path) await this.open(result.path);
+      const hasWritten = result.path || !result.text;
+      await (hasWritten ? this.#reloadAfterWrite() : this.reload());
+      this.relist();
+      if (result.text) this.notify(result.text);
     } catch (error) {
       this.fail(error);
     }
@@ -428,7 +439,7 @@ export class Selection {
       if (editor !== this.#editor) return;
       this.#editor = null;
       this.#redraw();
-      if (isSaved) this.reload();
+      if (isSaved) this.#reloadAfterWrite();
     });
     if (!editor.isEditable) {
       const program = this.#space.api === "v3" ? "etcdctl" : "kvraftctl";
