@@ -29,6 +29,7 @@ from kvraft.layers.cloudinit.plan import (
     gunzip,
 )
 from kvraft.layers.cloudinit.validator import Finding
+from kvraft.layers.fleet.model import LAB_VARIABLE
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
 from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpRequested, flags_of
 from kvraft.lib.quoting import escape_controls
@@ -87,6 +88,8 @@ def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
         return Exit(_SYNTAX_STATUS, f"unexpected argument: {left[0]}\n{USAGE}")
     if not settings.from_file:
         return Exit(_SYNTAX_STATUS, "Provide a document: --from-file FILE\n", on_stdout=True)
+    if not settings.root:
+        _print_error(f"{validator.WARNING}: --root is empty, which means this machine")
     return settings._replace(root=settings.root or "/")
 
 
@@ -127,13 +130,13 @@ def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
         unset = f"${name} has no value; set {cloud_config.ADDRESS_VARIABLES[name]}"
         _print_error(str(Finding(line, validator.WARNING, unset)))
     text = cloud_config.substitute(text, environ)
-    tree = RootDirectory(settings.root)
+    tree = RootDirectory(settings.root, environ.get(LAB_VARIABLE, ""))
     findings = validate(text, tree.is_read_only) if settings.validate else []
     if any(finding.level == validator.ERROR for finding in findings):
         for finding in findings:
             _print_error(str(finding))
         return 1
-    name = socket.gethostname() if tree.is_this_host else tree.read("/etc/hostname").strip()
+    name = socket.gethostname() if tree.root == "/" else tree.read("/etc/hostname").strip()
     host = Host(name or "localhost", tree.is_this_host, environ, tree.read, tree.is_read_only)
     try:
         steps = plan(text, host, settings.workspace)

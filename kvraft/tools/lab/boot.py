@@ -4,8 +4,8 @@
 
 `supervisor` starts it, usually as the init process of new namespaces. It sees the real machine's
 disk, but writes to its own overlay. Without namespaces, all files of the host are under
-`programs.ROOT`. Once all units are ready, or one is not, it prints a line of JSON. After that it
-only reaps orphans.
+`programs.ROOT`. It prints `DISK_READY`, and then a line of JSON once all units are ready, or one is
+not. After that it only reaps orphans.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import asyncio
 import hashlib
 import json
 import os
-import shlex
 import socket
 import subprocess
 import sys
@@ -25,7 +24,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
 from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE
 from kvraft.tools.lab import disk, docker, programs, systemctl
-from kvraft.tools.lab.plan import BOOT_TIMEOUT_S, CLIENT_PORT, POLL_S, Host
+from kvraft.tools.lab.plan import BOOT_TIMEOUT_S, CLIENT_PORT, DISK_READY, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
 # The user's units get this long to start after the units of CoreOS are ready.
@@ -85,17 +84,8 @@ def environment_of(host: Host) -> dict[str, str]:
 
 def start_units() -> None:
     """Apply the cloud-config, and start enabled units. Raises ProgramFailed."""
-    read = ("coreos-cloudinit", "--from-file", ROOT + _CLOUD_CONFIG_PATH)
     programs.run("systemctl", "daemon-reload")
-    # A host without namespaces needs --root, with which coreos-cloudinit runs no commands.
-    # Take the commands from a dry run, and run them with the lab's own programs.
-    if ROOT:
-        programs.run(*read, "--root", ROOT)
-        for line in programs.run(*read, "--dry-run").splitlines():
-            if line.startswith("run "):
-                subprocess.run(shlex.split(line)[1:], stdout=sys.stderr, check=False)
-    else:
-        programs.run(*read)
+    programs.run("coreos-cloudinit", "--from-file", ROOT + _CLOUD_CONFIG_PATH)
     if os.path.isdir(systemctl.WANTS_DIR):
         argv = ("systemctl", "start", *sorted(os.listdir(systemctl.WANTS_DIR)))
         subprocess.run(argv, stdout=sys.stderr, check=False)  # failures are noticed later
@@ -169,6 +159,7 @@ def main() -> None:
             # The commands on a disk from 0.9.0 do not set these themselves.
             **addresses,
         }
+        print(DISK_READY, flush=True)
         start_units()
         broken, problem = wait_for_units(), ""
     except (CallerError, OSError) as failed:

@@ -10,6 +10,7 @@ overlays start with directories of their own.
 
 from __future__ import annotations
 
+import glob
 import os
 import shutil
 import sys
@@ -19,6 +20,7 @@ from urllib.parse import quote
 import kvraft
 from kvraft.layers.cloudinit.executor import RootDirectory
 from kvraft.layers.fleet.process import mount_namespace
+from kvraft.layers.fleet.process.mounts import TUNABLE_PATHS
 from kvraft.layers.fleet.process.plan import Mount, MountKind
 from kvraft.tools.lab import programs
 from kvraft.tools.lab.programs import ProgramFailed
@@ -26,6 +28,10 @@ from kvraft.tools.lab.programs import ProgramFailed
 _DEVICES: Final = "null zero full random urandom tty net/tun".split()
 # Each host mounts these directories for itself.
 _PRIVATE_MOUNTS: Final = ("/dev", "/proc", "/run", "/sys")
+# These kernel settings belong to a host's own namespaces. The others affect the real machine.
+_HOST_SETTINGS: Final = """
+    /proc/sys/net /sys/devices/virtual/net /proc/sys/kernel/hostname /proc/sys/kernel/domainname
+    /proc/sys/kernel/msg* /proc/sys/kernel/sem* /proc/sys/kernel/shm* /proc/sys/fs/mqueue""".split()
 
 _UNIT_DIR: Final = "/etc/systemd/system"
 # Where users and cloud-configs write. All of /usr would be ten thousand directories.
@@ -56,6 +62,13 @@ def enter(host_dir: str) -> None:
     programs.run("pivot_root", ".", ".")
     programs.run("umount", "-l", ".")
     os.chdir("/")
+    _protect_kernel_settings()
+
+
+def _protect_kernel_settings() -> None:
+    shared = [Mount(MountKind.READ_ONLY, path, optional=True) for path in TUNABLE_PATHS]
+    own = [Mount(MountKind.WRITABLE, path) for each in _HOST_SETTINGS for path in glob.glob(each)]
+    mount_namespace.apply([*shared, *own], {})
 
 
 def _add_lab_sockets(directory: str, supervisor: str) -> None:

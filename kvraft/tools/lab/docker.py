@@ -33,7 +33,7 @@ from kvraft.tools.lab import programs
 from kvraft.tools.lab.isolation import Bridge, IpCommandError, ip, netns_command
 from kvraft.tools.lab.port_forward import forward
 
-STATE_DIR: Final = "/run/docker"
+STATE_DIR: Final = f"{programs.ROOT}/run/docker"
 _SUBNET_FILE: Final = "/run/flannel/subnet.env"
 _DEFAULT_BRIDGE_ADDRESS: Final = IPv4Interface("172.17.0.1/16")  # without flannel
 _LEGACY_BRIDGE_ADDRESS: Final = "172.17.42.1"  # in older guides
@@ -69,6 +69,7 @@ class Container(NamedTuple):
     pid: int = 0
     ports: tuple[tuple[int, int], ...] = ()  # (host port, container port)
     exit_code: int | None = None
+    is_detached: bool = False
 
     def is_running(self) -> bool:
         """Check the process as well as the exit code, since `docker run` may have been killed."""
@@ -155,6 +156,9 @@ def _configure_bridge() -> tuple[Bridge, IPv4Network]:
 
 def run(argv: Sequence[str]) -> int:
     """Run a container; return when it has exited, or with `-d` at once."""
+    # A container would add devices to the real machine's network.
+    if programs.ROOT:
+        raise CallerError("cannot run a container in a lab without namespaces")
     parser = argparse.ArgumentParser(prog="docker run", add_help=False, allow_abbrev=False)
     parser.add_argument("--name", default="")
     parser.add_argument("-p", "--publish", action="append", default=[])
@@ -178,6 +182,7 @@ def run(argv: Sequence[str]) -> int:
             time.time(),
             ports=ports,
             pid=os.getpid(),
+            is_detached=args.detach,
         )
     )
     if args.detach:
@@ -207,8 +212,14 @@ async def _supervise(container: Container, environ: dict[str, str]) -> int:
             container.name,
             *inner,
         ]
+    stream = subprocess.DEVNULL if container.is_detached else None
     process = await asyncio.create_subprocess_exec(
-        *netns_command(container.name), *command, env={**os.environ, **environ}
+        *netns_command(container.name),
+        *command,
+        env={**os.environ, **environ},
+        stdin=stream,
+        stdout=stream,
+        stderr=stream,
     )
     container = container._replace(pid=process.pid)
     save_container(container)
@@ -217,6 +228,11 @@ async def _supervise(container: Container, environ: dict[str, str]) -> int:
     for outside, own in container.ports:
         listening = socket.create_server(("", outside))
         await forward(listening, container.address, (own,))
+    if container.is_detached:
+        # A shell waits in `$(docker run -d ...)` until the output is closed.
+        null = os.open(os.devnull, os.O_RDWR)
+        for descriptor in (0, 1, 2):
+            os.dup2(null, descriptor)
     code = await process.wait()
     code = code if code >= 0 else 128 - code
     save_container(container._replace(exit_code=code))

@@ -16,8 +16,10 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet.process.processes import kill_by_environment
+from kvraft.layers.fleet.process.execution import drop_capabilities
+from kvraft.layers.fleet.process.processes import MARK_VARIABLE, kill_by_environment
 from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
+from kvraft.tools.lab.programs import ROOT_VARIABLE
 
 # At most this many labs run without namespaces. Each of them needs its own loopback network.
 MAX_SHARED_LABS: Final = 100
@@ -25,6 +27,8 @@ MAX_SHARED_LABS: Final = 100
 _UNSHARE_HOST: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
 _MAP_ROOT_USER: Final = "--user --map-root-user".split()
 _UNSHARE_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
+
+_KERNEL_CAPABILITIES: Final = (16, 25)  # CAP_SYS_MODULE, CAP_SYS_TIME
 
 
 class IpCommandError(CallerError):
@@ -164,6 +168,12 @@ def supervisor_command() -> list[str]:
     return [] if tried.returncode else argv
 
 
+def drop_kernel_capabilities() -> None:
+    """Keep root's commands from setting the clock or loading modules, which have no namespace."""
+    if not os.geteuid():
+        drop_capabilities(_KERNEL_CAPABILITIES)
+
+
 def free_network() -> str:
     """Return a loopback network that no other lab uses. Raises CallerError."""
     for number in range(MAX_SHARED_LABS):
@@ -176,8 +186,12 @@ def free_network() -> str:
 
 
 def kill_matching(mark: str) -> None:
-    """Kill all processes with this text in their environment."""
-    kill_by_environment(lambda environ: mark.encode() in environ)
+    """Kill the processes of all hosts and units below `mark`, a path that ends with a slash."""
+    # Other variables, such as OLDPWD, can have this path in a process outside the lab.
+    prefixes = tuple(os.fsencode(f"{name}={mark}") for name in (ROOT_VARIABLE, MARK_VARIABLE))
+    kill_by_environment(
+        lambda environ: any((each + b"/").startswith(prefixes) for each in environ.split(b"\0"))
+    )
 
 
 def remove_lab(directory: str) -> None:

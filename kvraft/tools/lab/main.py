@@ -44,6 +44,10 @@ examples:
 The URL https://discovery.etcd.io/<token> is replaced with the lab's own discovery URL.
 """
 
+_SHARED_WARNING: Final = """\
+namespaces are unavailable: hosts share this machine's network and disk
+units and commands write to the real disk, and `kvraft lab down` does not undo that"""
+
 # The lab inherits only these variables, so that the caller's server settings do not affect it.
 _INHERITED_VARIABLES: Final = ("PATH", "HOME", "LANG", "TMPDIR")
 
@@ -150,6 +154,8 @@ def up(args: argparse.Namespace) -> None:
     kernel = user_gate.open_netlink()
     ports = [socket.create_server(("127.0.0.1", 0)) for _ in hosts]
     directory = "" if namespaces else _new_directory(args.name)
+    if not namespaces:
+        print(_SHARED_WARNING, flush=True)
     request = {
         "folder": directory,
         "network": network,
@@ -185,8 +191,6 @@ def up(args: argparse.Namespace) -> None:
         raise CallerError(f"cannot start the lab: {process.stderr.read().decode().strip()}")
     if last["problem"]:
         raise CallerError(last["problem"])
-    if not namespaces:
-        print("namespaces are unavailable: hosts share this machine's network and disk")
     print_hosts(last["hosts"])
     _print_warnings(last["broken"])
 
@@ -198,6 +202,8 @@ def _print_warnings(lines: Iterable[str]) -> None:
 
 def _new_directory(name: str) -> str:
     """Create an empty directory, removing the remains of a killed lab. Raises CallerError."""
+    if "/" in name:
+        raise CallerError(f"cannot create a directory for {name}; choose a --name without a slash")
     try:
         directory = f"{temporary_root()}/kvraft-lab-{os.getuid()}-{name}"
     except FileNotFoundError as error:
@@ -270,6 +276,7 @@ def enter(args: argparse.Namespace) -> NoReturn:
     about = programs.environment(args.host, root, os.environ.get("TERM", "dumb"))
     nsenter = programs.nsenter_command(response["init"], root)
     argv = [*_supervisor_nsenter(response), *nsenter, *(args.argv or programs.SHELL)]
+    isolation.drop_kernel_capabilities()
     os.execvpe(argv[0], argv, about)
 
 

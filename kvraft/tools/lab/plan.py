@@ -12,6 +12,9 @@ BOOT_TIMEOUT_S: Final = 180.0
 # Commands that wait for a unit or for the lab's exit poll more often.
 POLL_S: Final = 0.2
 
+# A booting host prints this line. Until then, a command on the host would reach the real disk.
+DISK_READY: Final = "disk ready"
+
 DISCOVERY_PORT: Final = 8087
 CLIENT_PORT: Final = 2379
 # The earliest CoreOS guides use port 4001.

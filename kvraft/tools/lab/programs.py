@@ -40,7 +40,12 @@ _PROGRAMS: Final = {
     "docker": "kvraft.tools.lab.docker",
     "ssh": "kvraft.tools.lab.ssh",
 }
-SHELL: Final = ("sh", "-c", "cd; exec bash --norc 2>/dev/null || exec sh")  # at a terminal
+# The prompt arrives in another variable, because `sh` discards PS1 where it is bash.
+SHELL: Final = (
+    "sh",
+    "-c",
+    'cd; export PS1="$KVRAFT_LAB_PROMPT"; command -v bash >/dev/null && exec bash --norc; exec sh',
+)
 _HOSTNAMECTL_SCRIPT: Final = """\
 echo "$2" >"$KVRAFT_LAB_ROOT/etc/hostname"
 [ "$KVRAFT_LAB_ROOT" ] || hostname "$2"
@@ -126,7 +131,7 @@ def environment(host: str, root: str, terminal: str) -> dict[str, str]:
         "LANG": "C.UTF-8",
         "HOME": root or "/root",
         "PATH": f"{root}{BIN_DIR}:{PATH}",
-        "PS1": f"core@{host} \\w $ ",
+        **dict.fromkeys(("PS1", "KVRAFT_LAB_PROMPT"), f"core@{host} \\w $ "),
         ROOT_VARIABLE: root,
     }
 

@@ -4,7 +4,7 @@
 
 When it exits for any reason, so does the rest of the lab. In namespaces the kernel ensures that.
 Without them there are two processes, and each removes the lab when the other exits. Until the lab
-is ready, the supervisor prints empty JSON objects, and exits if their reader has gone. Then it
+is ready, the supervisor prints empty JSON objects, and exits if their reader has gone. It also
 serves the commands of `kvraft lab`.
 """
 
@@ -29,11 +29,18 @@ from kvraft.lib.http.blocking import get
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
 from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE, UserGate
 from kvraft.tools.lab import control, programs
-from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove_lab
+from kvraft.tools.lab.isolation import (
+    Isolation,
+    Loopback,
+    Namespaces,
+    drop_kernel_capabilities,
+    remove_lab,
+)
 from kvraft.tools.lab.plan import (
     BOOT_TIMEOUT_S,
     CLIENT_PORTS,
     DISCOVERY_PORT,
+    DISK_READY,
     POLL_S,
     Host,
     with_discovery_url,
@@ -141,6 +148,7 @@ class HostProcess:
         self._isolation = isolation
         self._boot_state = "off"
         self._link_down = False
+        self._has_disk = False
         self.broken: list[str] = []  # units that should run and do not
         self._process: asyncio.subprocess.Process | None = None
 
@@ -150,9 +158,9 @@ class HostProcess:
         return "cut off" if self._link_down else self._boot_state
 
     def init_pid(self) -> int:
-        """Return the pid of the host's init process; 0 if the host is off."""
+        """Return the pid of the host's init process; 0 if the host cannot run commands."""
         process = self._process
-        if process is None or process.returncode is not None:
+        if process is None or process.returncode is not None or not self._has_disk:
             return 0
         return next(iter(descendants(process.pid)), process.pid)
 
@@ -160,7 +168,7 @@ class HostProcess:
         """Boot the host; return "" once all units are ready, or the error."""
         if self._boot_state != "off":
             return f"{self.host.name} is already running"
-        self._boot_state = "starting"
+        self._boot_state, self._has_disk = "starting", False
         os.makedirs(self.disk, exist_ok=True)
         self._process = process = await asyncio.create_subprocess_exec(
             *self._isolation.connect(self.host),
@@ -173,6 +181,9 @@ class HostProcess:
         process.stdin.write(json.dumps({"host": self.host, "disk": self.disk}).encode())
         process.stdin.close()
         line = await process.stdout.readline()
+        if self._process is process and line.decode().strip() == DISK_READY:
+            self._has_disk = True
+            line = await process.stdout.readline()
         if self._process is not process:
             return f"{self.host.name}: powered off during boot"
         response = json.loads(line or b'{"problem": "the host exited during boot", "broken": []}')
@@ -211,6 +222,7 @@ class Supervisor:
         self._isolation = isolation
         self._machines = {machine.host.name: machine for machine in machines}
         self._discovery_url = token
+        self._is_booting = True
         self.ended = asyncio.Event()
 
     async def boot(self) -> str:
@@ -226,6 +238,7 @@ class Supervisor:
                 if problem := task.result():
                     return problem
                 starting.remove(task)
+        self._is_booting = False
         return ""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -248,7 +261,12 @@ class Supervisor:
         if machine is None and name:
             return {"refused": f"unknown host {name}; choose one of {', '.join(self._machines)}"}
         if machine is not None:
-            if command == "kill":
+            if command == "enter":
+                if machine.state != "off" and not machine.init_pid():
+                    return {"refused": f"{name} has not booted; see `kvraft lab logs`"}
+            elif self._is_booting:
+                return {"refused": "the lab is still starting; wait for `kvraft lab up`"}
+            elif command == "kill":
                 await machine.power_off()
             elif command == "start":
                 return {"refused": await machine.power_on(), "broken": machine.warnings()}
@@ -306,6 +324,9 @@ class ProgressPrinter:
 
 
 async def run(config: dict[str, Any], isolation: Isolation) -> None:
+    # Commands wait in this socket's queue until there are hosts.
+    listening = socket.socket(fileno=config["control"])
+    listening.listen()
     progress = ProgressPrinter()
     isolation.prepare()
     _redirect_stderr(_log_path(isolation))
@@ -337,13 +358,16 @@ async def run(config: dict[str, Any], isolation: Isolation) -> None:
         await forward(socket.socket(fileno=descriptor), host.address, CLIENT_PORTS, outside)
     supervisor = Supervisor(machines, token.strip(), isolation)
     ssh = asyncio.create_task(SshServer(f"{isolation.directory}/ssh", supervisor.find).run())
-    problem = await supervisor.boot()
+    server = await asyncio.start_unix_server(supervisor.serve, sock=listening)
+    boot = asyncio.create_task(supervisor.boot())
+    ended = asyncio.create_task(supervisor.ended.wait())
+    await asyncio.wait((boot, ended), return_when=asyncio.FIRST_COMPLETED)
+    problem = "the lab was stopped during its start" if ended.done() else boot.result()
     progress.report(problem=problem, hosts=supervisor.host_rows(), broken=supervisor.warnings())
     await progress.close()
     if not problem:
-        listening = socket.socket(fileno=config["control"])
-        async with await asyncio.start_unix_server(supervisor.serve, sock=listening):
-            await supervisor.ended.wait()
+        await ended
+    server.close()
     ssh.cancel()
 
 
@@ -379,6 +403,7 @@ def _get_with_retries(url: str) -> str:
 def main() -> None:
     config = json.load(sys.stdin)
     directory = config["folder"]
+    drop_kernel_capabilities()
     if not directory:
         asyncio.run(run(config, Namespaces()))
         os._exit(0)  # the kernel ends the rest

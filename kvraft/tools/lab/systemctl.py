@@ -24,7 +24,7 @@ from kvraft.layers.fleet.process.lifecycle import AT_REST, State
 from kvraft.layers.fleet.process.unit_directory import UNIT, UnitDirectory, relations
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.tools.lab.plan import POLL_S
-from kvraft.tools.lab.programs import BIN_DIR, LAB_RUN_DIR, ROOT, print_table
+from kvraft.tools.lab.programs import LAB_RUN_DIR, ROOT, print_table
 
 # The timeout of `systemctl start`. It equals systemd's default.
 UNIT_START_TIMEOUT_S: Final = 90.0
@@ -34,6 +34,7 @@ FLEET_STATE_DIR: Final = f"{ROOT}/run/fleet/units"
 _USAGE: Final = """\
 usage: systemctl start|stop|restart|status|is-active|enable|disable|cat UNIT...
        systemctl list-units|daemon-reload"""
+_WITH_NOW: Final = {"enable": "start", "disable": "stop"}
 _SERVICE_SUFFIX: Final = ".service"
 _EXIT_FAILURE: Final = 1
 _EXIT_INACTIVE: Final = 3
@@ -71,6 +72,12 @@ BUILT_IN_UNITS: Final = {
 if ROOT:
     BUILT_IN_UNITS["flanneld.service"] = (
         f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART_OPTIONS}"
+    )
+    # confd's defaults are the real machine's templates and store.
+    BUILT_IN_UNITS["confd.service"] = (
+        "[Service]\nEnvironmentFile=/etc/environment\n"
+        "ExecStart=/usr/bin/confd -backend etcd -node http://${COREOS_PRIVATE_IPV4}:2379 -watch "
+        f"-confdir {ROOT}/etc/confd -config-file {ROOT}/etc/confd/confd.toml\n{_RESTART_OPTIONS}"
     )
 
 
@@ -311,10 +318,9 @@ def find_unit(name: str) -> UnitFile | None:
 
 
 def _prefix_paths(text: str) -> str:
-    """Adapt the paths of programs for a host without a disk of its own."""
+    """Adapt the paths of environment files for a host without a disk of its own."""
     if ROOT:
         text = re.sub(r"(?m)^(EnvironmentFile=-?)/", rf"\1{ROOT}/", text)
-        text = text.replace(f"{BIN_DIR}/", f"{ROOT}{BIN_DIR}/")
     return text
 
 
@@ -334,10 +340,14 @@ def _read(path: str) -> str:
 
 
 def main() -> None:
-    """Run the command and exit. Options, which scripts often pass, are ignored."""
+    """Run the command and exit. Scripts often pass options; all but --now are ignored."""
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a closed pipe is not an error
+    argv = [word for word in sys.argv[1:] if not word.startswith("-")]
     try:
-        sys.exit(asyncio.run(run([word for word in sys.argv[1:] if not word.startswith("-")])))
+        code = asyncio.run(run(argv))
+        if not code and argv and argv[0] in _WITH_NOW and "--now" in sys.argv:
+            code = asyncio.run(run([_WITH_NOW[argv[0]], *argv[1:]]))
+        sys.exit(code)
     except SystemctlError as error:
         print(error, file=sys.stderr)
         sys.exit(error.code)

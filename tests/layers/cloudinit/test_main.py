@@ -812,3 +812,9 @@ def test_unmasking_removes_only_masks(tmp_path):
     entries = [{"name": name, "runtime": True} for name in (*os.listdir(units), "absent.service")]
     render(tmp_path, f"#cloud-config\ncoreos: {json.dumps({'units': entries})}")
     assert sorted(os.listdir(units)) == ["alias.service", "dangling.service", "real.service"]
+
+
+@pytest.mark.parametrize("root", ["", "/"])
+def test_only_an_empty_root_warns_that_it_means_this_machine(root, capsys):
+    assert run("--from-file", GUIDE, "--root", root, "--dry-run") == 0
+    assert ("which means this machine" in capsys.readouterr().err) == (not root)
