@@ -1,0 +1,204 @@
+"""The lab and fleet's units change only the stated paths of the machine on which they run."""
+
+import sys
+
+import pytest
+
+from tests.tools.lab.throwaway import Lab
+
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(300)]
+
+# A lab without namespaces has its directory there until `down`.
+LAB_FOOTPRINT = {"/tmp"}
+CLOUD_CONFIG = """\
+#cloud-config
+hostname: WORD
+manage_etc_hosts: localhost
+write_files:
+  - {path: /etc/WORD.conf, content: WORD}
+  - {path: /opt/WORD/file, content: WORD}
+  - {path: /run/database/pid, content: WORD}
+coreos:
+  units:
+    - name: WORD.service
+      command: start
+      enable: true
+      content: |
+        [Service]
+        ExecStartPre=-/usr/bin/docker rm -f db
+        ExecStart=/usr/bin/sleep 1000
+        [Install]
+        WantedBy=multi-user.target
+"""
+FLEET = """\
+#cloud-config
+coreos:
+  etcd2:
+    advertise-client-urls: http://$private_ipv4:2379
+    listen-client-urls: http://$private_ipv4:2379
+  fleet: {public-ip: $private_ipv4}
+  units:
+    - {name: etcd2.service, command: start}
+    - {name: fleet.service, command: start}
+"""
+
+
+def configure(lab):
+    """Apply one cloud-config at the boot, and another by hand; return the output of `up`."""
+    output = lab.up(CLOUD_CONFIG.replace("WORD", "early"))
+    lab.sh("sudo coreos-cloudinit --from-file -", text=CLOUD_CONFIG.replace("WORD", "late"))
+    assert lab.sh("systemctl is-active early late") == "active\nactive\n"
+    assert lab.sh("cd $KVRAFT_LAB_ROOT/etc; cat hostname early.conf late.conf") == "late\nearlylate"
+    return output
+
+
+@pytest.mark.parametrize("user", ["root", "user"])
+@pytest.mark.parametrize("namespaces", [True, False], ids=["overlays", "no namespaces"])
+def test_cloud_config_changes_only_its_host(root, user, namespaces):
+    lab = Lab(root, user, namespaces=namespaces)
+    assert ("write to the real disk" in configure(lab)) != namespaces
+    lab.run("down")
+    assert root.footprint() <= LAB_FOOTPRINT
+
+
+def test_root_in_a_container_gets_overlays_of_the_subdirectories(root):
+    root.sh("cp /etc/hosts /dev/shm; mount --bind /dev/shm/hosts /etc/hosts")
+    hosts = root.sh("cat /etc/hosts")
+    lab = Lab(root, "mapped root")
+    configure(lab)
+    assert lab.sh("id -un") == "root\n"
+    lab.run("down")
+    assert root.footprint() == set()
+    assert root.sh("cat /etc/hosts") == hosts
+
+
+def test_directory_that_allows_no_overlay_is_read_only(root):
+    root.reject_overlays("home")
+    root.sh("echo mine >/home/notes; chown nobody /home /home/notes")
+    lab = Lab(root, "user")
+    configure(lab)
+    assert "Read-only file system" in lab.sh("cat /home/notes; rm /home/notes", status=1)
+    assert "/home is read-only" in lab.run("logs")
+    lab.run("down")
+    assert root.footprint() == {"/home/notes"}
+    assert root.sh("cat /home/notes") == "mine\n"
+
+
+@pytest.mark.parametrize("user", ["mapped root", "user"])
+@pytest.mark.parametrize("name", ["etc", "usr"])
+def test_lab_does_not_start_without_a_required_overlay(root, user, name):
+    root.reject_overlays(name)
+    output = Lab(root, user).up(status=None)
+    assert root.footprint() <= {f"/{name}"}
+    assert f"cannot mount an overlay of /{name}" in output
+
+
+def test_absolute_links_stay_on_the_host(root):
+    root.sh("rm -rf /etc/systemd; mkdir /opt/linked; ln -s /opt/linked /etc/systemd")
+    before = root.footprint()
+    configure(Lab(root))
+    assert root.footprint() == before
+
+
+def test_host_may_change_only_the_kernel_settings_of_its_namespaces(root):
+    """Only permissions are read, because the kernel is the real one."""
+    lab = Lab(root)
+    lab.up()
+    own = ["/proc/sys/kernel/shmmax", "/proc/sys/net/ipv4/ip_forward", "/sys/class/net/eth0/mtu"]
+    shared = [
+        "/proc/sys/vm/swappiness",
+        "/proc/sys/kernel/panic",
+        "/proc/sysrq-trigger",
+        "/sys/kernel",
+    ]
+    paths = " ".join((*own, *shared))
+    assert lab.sh(f"for path in {paths}; do [ ! -w $path ] || echo $path; done").split() == own
+    read = "grep -h ^Cap /proc/self/status"
+    masks = lab.sh(f"{read} /proc/1/status; ssh central1 {read}").split()[1::2]
+    module_and_time = 1 << 16 | 1 << 25
+    assert [int(mask, 16) & module_and_time for mask in masks] == [0] * 15
+
+
+def test_host_without_namespaces_uses_its_own_programs(root):
+    root.sh(r"""for name in docker etcdctl systemd-run; do
+        rm -f /usr/bin/$name; printf '#!/bin/sh\n: >/ran\n' >/usr/bin/$name; chmod +x /usr/bin/$name
+    done""")
+    before = root.footprint()
+    lab = Lab(root, namespaces=False)
+    lab.up(FLEET)
+    job = """[Service]
+ExecStartPre=-/usr/bin/docker rm -f db
+ExecStartPre=-/bin/docker run --name db redis
+ExecStart=/usr/bin/sh -c '/usr/bin/etcdctl --timeout 30s --total-timeout 60s set /job done'
+"""
+    output = lab.sh("cd; cat >job.service; fleetctl --request-timeout 60 run job", text=job)
+    assert "No such container: db" in output
+    assert "cannot run a container in a lab without namespaces" in output
+    assert "\ndone\n" in output
+    lab.sh("coreos-cloudinit --from-file -", text="#!/bin/sh\n")
+    assert "-confdir /tmp/kvraft-lab-0-lab/" in lab.sh("systemctl cat confd")
+    bystander = root.sh(
+        "cd /tmp/kvraft-lab-0-lab/hosts; cd /; sleep 1000 >/dev/null 2>&1 & echo $!"
+    )
+    lab.run("down")
+    assert root.footprint() - before <= LAB_FOOTPRINT
+    assert root.sh(f"cat /proc/{bystander.strip()}/cmdline").startswith("sleep")
+    assert root.sh("grep -ls kvraft-lab-0-lab/hosts/ /proc/[0-9]*/environ || true") == ""
+    assert "without a slash" in lab.run("up", "--name", "a/b", status=1)
+
+
+RUN_UNITS = """
+import asyncio, json, pathlib, sys
+from kvraft.layers.fleet.process.unit_directory import PLAN
+from tests.layers.fleet.process import units
+
+async def main():
+    place = pathlib.Path("/dev/shm")
+    async with units.backend_in(place) as backend:
+        for number, lines in enumerate(sys.argv[1:]):
+            name = f"job{number}.service"
+            await backend.load(name, units.service("User=nobody", "ExecStart=/bin/true", lines))
+            unit = units.unit_in(place, name)
+            if stored := lines.partition("# stored: ")[2]:
+                folders = [[stored, "RUNTIME_DIRECTORY", 0o700, "always"]]
+                unit.write(PLAN, json.dumps(json.loads(unit.read(PLAN)) | {"folders": folders}))
+                backend = units.ProcessBackend(str(place / "units"), units.MACHINE)
+            if unit.can_run():
+                await backend.start(name)
+            print(await units.at_rest(unit) if unit.can_run() else "rejected")
+
+asyncio.run(main())
+"""
+KINDS = ("Runtime", "State", "Cache", "Logs", "Configuration")
+
+
+def test_empty_and_odd_names_in_a_unit_change_nothing(root):
+    def in_each_kind(name):
+        return "\n".join(f"{kind}Directory={name}\n{kind}DirectoryMode=0700" for kind in KINDS)
+
+    root.sh("ln -s database /run/link")
+    expected = {
+        **{in_each_kind(name): "dead" for name in ("%i", '""', ".", "./", ".//.", "./%i %I")},
+        **{
+            f"{kind}Directory={name}": "rejected"
+            for kind in KINDS
+            for name in ("..", "a/..", "/", "%i/", "%i/%i", "%t", "%i:a")
+        },
+        **{f"RuntimeDirectory={name}": "failed" for name in ("link", "link/%i", "link/.")},
+        # Earlier releases have stored these paths.
+        **{f"RuntimeDirectory=%i\n# stored: {path}": "dead" for path in ("/run/", "/run/.")},
+        "RuntimeDirectory=%i own/%i\nExecStartPre=/bin/touch /run/own/pid": "dead",
+        "StateDirectory=%i own/%i": "dead",
+        "RootDirectory=%i\nPIDFile=/run/database/pid\nPrivateTmp=yes": "dead",
+        "StandardOutput=truncate:%i": "rejected",
+        "StandardError=file:/etc/%i": "failed",
+        **dict.fromkeys(
+            ("BindPaths=%i", "BindReadOnlyPaths=/etc:.", "TemporaryFileSystem=%i"), "rejected"
+        ),
+    }
+    owners = "stat -c %u:%a /var/lib /run/database"
+    before = root.sh(owners)
+    states = root.run(sys.executable, "-c", RUN_UNITS, *expected).split()
+    assert root.footprint() - {"/tmp", "/var/tmp"} == {"/run/link", "/var/lib/own"}
+    assert root.sh(owners) == before
+    assert dict(zip(expected, states, strict=True)) == expected

@@ -1,0 +1,86 @@
+"""What a user types in a lab: at a terminal, in scripts, and while it boots."""
+
+import os
+import select
+import subprocess
+
+import pytest
+
+from tests.tools.lab.throwaway import Lab
+
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(300)]
+PROMPT = "core@central1 ~ $ "
+SLOW_BOOT = """\
+#cloud-config
+coreos:
+  units:
+    - name: slow.service
+      command: start
+      content: "[Service]\\nType=oneshot\\nExecStart=/bin/sleep 1000"
+"""
+
+
+@pytest.mark.parametrize(("user", "namespaces"), [("root", True), ("user", True), ("user", False)])
+def test_enter_opens_an_interactive_shell(root, user, namespaces):
+    def type_in(text, until=PROMPT):
+        os.write(terminal, text.encode())
+        screen = ""
+        while until not in screen:
+            assert select.select([terminal], [], [], 60)[0], screen
+            screen += os.read(terminal, 4096).decode()
+        return screen
+
+    def interrupt_a_command():
+        type_in("sh -c 'echo $((6 * 7))nd; exec sleep 1000'\n", "42nd")
+        type_in("\x03")
+        assert "status 130" in type_in("echo status $?\n")
+
+    lab = Lab(root, user, namespaces=namespaces)
+    address = lab.up().split()[-3]
+    terminal, device = os.openpty()
+    argv = ("setsid", "--ctty", *lab.argv("enter", "central1"))
+    with subprocess.Popen(argv, stdin=device, stdout=device, stderr=device) as shell:
+        os.close(device)
+        try:
+            assert type_in("") == PROMPT
+            assert "No such file" in type_in("place=outer; cat /missing\n")
+            interrupt_a_command()
+            type_in(f"ssh core@{address}\n")
+            assert "[]" in type_in("echo [$place]\n")
+            interrupt_a_command()
+            type_in("exit\n")
+            assert "[outer]" in type_in("echo [$place]\n")
+            os.write(terminal, b"exit 3\n")
+            assert shell.wait() == 3
+        finally:
+            os.close(terminal)
+
+
+def test_detached_container_and_enable_now_work_in_a_script(root):
+    lab = Lab(root)
+    lab.up()
+    assert lab.sh("""
+        id=$(docker run -d busybox sleep 1000 2>&1)
+        docker inspect -f '{{.State.Running}}' $id
+        systemctl enable sshd; systemctl is-active sshd || true
+        systemctl enable --now sshd; systemctl is-active sshd
+        systemctl --now disable sshd; systemctl is-active sshd || true
+    """).split() == ["true", "inactive", "active", "inactive"]
+
+
+@pytest.mark.parametrize("namespaces", [True, False])
+def test_booting_lab_reports_its_status_and_stops(root, namespaces):
+    lab = Lab(root, namespaces=namespaces)
+    argv = lab.argv(*lab.up_arguments(SLOW_BOOT))
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as up:
+        if not namespaces:
+            assert "namespaces are unavailable" in up.stdout.readline()
+        # Before the host has its disk, this command would write to the real one.
+        while lab.sh(": >$KVRAFT_LAB_ROOT/etc/entered", status=None):
+            assert up.poll() is None
+        assert "starting" in lab.run("status")
+        assert "still starting" in lab.run("kill", "central1", status=1)
+        lab.run("down")
+        assert "stopped during its start" in up.stderr.read()
+    assert up.returncode == 1
+    assert root.footprint() <= {"/tmp"}
