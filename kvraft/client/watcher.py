@@ -71,6 +71,11 @@ from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, MAX_RESPONSE_BYTES, Co
 from kvraft.lib.http.pool import Stream
 from kvraft.lib.system.loops import wait_until_done
 
+_INDEX_WENT_BACK: Final = "the store's index went back"
+_CLUSTER_CHANGED: Final = "the cluster id changed"
+# The reason of a `Resync` begins with one of these if the store was restored or has started empty.
+LOST_HISTORY: Final = (_INDEX_WENT_BACK, _CLUSTER_CHANGED)
+
 # After its first failure, a watch pauses for up to this long, then tries the other endpoints
 # without a pause. In later rounds it pauses after every failure, and the pause doubles per round.
 WATCH_PAUSE_MIN_S: Final = 0.05
@@ -445,13 +450,13 @@ class Watch:
         except ReadFailed as error:
             raise _EndpointFailed(url, str(error).rpartition(f"{url}: ")[2]) from error
         if index < self._resume_index:
-            self._resync(f"the store's index went back from {self._resume_index} to {index}")
+            self._resync(f"{_INDEX_WENT_BACK} from {self._resume_index} to {index}")
         self._check_cluster_id(cluster_id)
         return index
 
     def _check_cluster_id(self, cluster_id: str) -> None:
         if self._cluster_id and cluster_id and cluster_id != self._cluster_id:
-            self._resync(f"the cluster id changed from {self._cluster_id} to {cluster_id}")
+            self._resync(f"{_CLUSTER_CHANGED} from {self._cluster_id} to {cluster_id}")
         self._cluster_id = cluster_id or self._cluster_id
 
     async def _check_reconnection(self, url: str, member_index: int) -> None:

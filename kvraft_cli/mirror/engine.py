@@ -30,6 +30,7 @@ from typing import Any, Final
 from kvraft.client.errors import ClientError, EtcdError, KeyNotFound, NotADirectory
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
+from kvraft.client.watcher import LOST_HISTORY
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import BulkWriter
 from kvraft_cli.mirror.model import (
@@ -72,8 +73,6 @@ NEVER: Final = math.inf
 # The tolerance for expiry times, which are inexact: each of the two servers rounds TTLs up to whole
 # seconds, and responses take time to arrive.
 TTL_TOLERANCE_S: Final = 2.5
-# The reason of a `Resync` begins with one of these if the store was restored or has started empty.
-_LOST_HISTORY: Final = ("the store's index went back", "the cluster id changed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -314,7 +313,7 @@ class Mirror:
         self.status.resyncs += 1
         self._last_event_s = now
         root.resyncs += 1
-        if item.reason.startswith(_LOST_HISTORY):
+        if item.reason.startswith(LOST_HISTORY):
             self._report_data_loss(item.reason)
         newer = Model(root.key, flatten(item.node, now))
         root.index = item.index

@@ -17,8 +17,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 from kvraft.client.model import WatchEvent
 from kvraft.client.tree import REMOVING, is_within, parent_of
@@ -34,19 +35,23 @@ from kvraft_cli.mirror.tree import (
 )
 
 
-class Write(NamedTuple):
+# Steps are not tuples, because steps of different types would then be equal.
+@dataclass(frozen=True, slots=True)
+class Write:
     """A step: copy the source's entry of this key to the target."""
 
     key: str
 
 
-class UpdateTtl(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class UpdateTtl:
     """A step: correct only the TTL of this key at the target."""
 
     key: str
 
 
-class Remove(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Remove:
     """A step: delete this key recursively at the target; `gone` are the keys the source lost."""
 
     key: str
@@ -146,8 +151,8 @@ class Model:
     def replace_with(self, newer: Model, tolerance_s: float) -> list[Step]:
         """Replace the entries with those of a newer model. Returns the steps for the target."""
         steps: list[Step] = [
-            _removal_type(self.entries[key])(key, gone)
-            for key, gone in removals_between(self.entries, newer.entries)
+            _removal_type(self.entries[removal.key])(removal.key, removal.gone)
+            for removal in removals_between(self.entries, newer.entries)
         ]
         steps += writes_between(self.entries, newer.entries, tolerance_s)
         self.entries, self._children = newer.entries, newer._children

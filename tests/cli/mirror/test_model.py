@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, field
+from itertools import product
 
 import pytest
 
 from kvraft.client.model import KeyNode, WatchEvent
 from kvraft.client.tree import is_within
-from kvraft_cli.mirror.model import Model, PendingSteps, Remove, UpdateTtl, Write, removals
+from kvraft_cli.mirror.model import (
+    Model,
+    PendingSteps,
+    Remove,
+    RemoveFile,
+    UpdateTtl,
+    Write,
+    removals,
+)
 from kvraft_cli.mirror.tree import Entry, parents_of
 
 
@@ -21,6 +30,20 @@ def event(action, key, index=9, value="v", ttl=None):
 def model():
     tree = {"/a": Entry(None), "/a/b": Entry(None), "/a/b/c": Entry("1"), "/x": Entry("2")}
     return Model("/", tree)
+
+
+def test_steps_of_different_types_differ():
+    assert RemoveFile("/a") != Remove("/a")
+    assert UpdateTtl("/a") != Write("/a")
+
+
+@pytest.mark.parametrize(
+    ("value", "removal"), [("1", RemoveFile), ("", RemoveFile), (None, Remove)]
+)
+def test_only_a_directory_is_removed_recursively(value, removal):
+    watched, reread = (Model("/", {"/a": Entry(value)}) for _ in range(2))
+    assert watched.apply(event("delete", "/a", value=None), 0) == [removal("/a", ("/a",))]
+    assert reread.replace_with(Model("/"), 0) == [removal("/a", ("/a",))]
 
 
 def test_write_creates_parent_directories():
@@ -155,6 +178,21 @@ def test_steps_for_one_key_merge_and_write_supersedes_ttl_update():
     assert take(pending) == Write("/a")
 
 
+@pytest.mark.parametrize("first_fails", [False, True])
+@pytest.mark.parametrize(("weaker", "stronger"), [(RemoveFile, Remove), (UpdateTtl, Write)])
+def test_two_steps_for_one_key_merge_into_the_stronger(weaker, stronger, first_fails):
+    for first, second in product([weaker, stronger], repeat=2):
+        pending = PendingSteps()
+        pending.add([first("/a")])
+        if first_fails:
+            assert take(pending) == first("/a")
+        pending.add([second("/a")])
+        if first_fails:
+            pending.failed(first("/a"))
+        merged = stronger if stronger in (first, second) else weaker
+        assert (list(pending.ready()), len(pending)) == ([merged("/a")], 1)
+
+
 def test_follow_tracks_the_keys_of_pending_steps_until_closed():
     pending = PendingSteps()
     pending.add([Write("/before")])
@@ -242,6 +280,8 @@ class World:
             self.pending.done(step)
 
     def apply_step(self, step, entry):
+        if isinstance(step, RemoveFile) and self.target.entries.get(step.key) is None:
+            return  # a directory stays
         if isinstance(step, Remove):
             self.target.delete(step.key)
             return
