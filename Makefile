@@ -51,6 +51,9 @@ NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python archive-compiled win
 RELEASE_PARTS := install-pythons packages installed old-python lowest archive-python containers \
                  test-release distributions jepsen-release soak-release
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
+# The runner names a file for each part, so that pytest omits the passed tests when a run resumes.
+# A part that measures coverage, or runs the same tests twice, must not use it.
+RESUME = $(if $(PASSED_TESTS),--passed=$(PASSED_TESTS))
 # The parts of `make search`, which passes SEED and MINUTES to each.
 SEARCH_PARTS  := test-timed fuzz-timed soak-timed jepsen-timed sim-layers-timed sim-v3-timed sim-timed \
                  test-compiled-timed sim-v3-compiled-timed sim-compiled-timed
@@ -159,7 +162,7 @@ run: $(KVRAFT) ## start a three-member cluster in memory, with v2 and v3; Ctrl-C
 	@exec $(BIN)/kvraft dev --enable-v3 --follower-first $(ARGS)
 
 # mypy runs beside the tests. On failure it runs again, so that its errors appear last.
-test: lint ## lint, type-check and run the quick tests; 2 minutes on two cores
+test: lint ## lint, type-check and run the quick tests; 2 to 3 minutes on two cores, 4 the first time
 	@$(MAKE) --no-print-directory -j2 types test-quick \
 	    || { $(MAKE) --no-print-directory types; exit 1; }
 
@@ -229,14 +232,14 @@ test-quick: $(READY)
 test-ci: $(READY)
 	@.ci/install ci
 	@echo "--- pytest: the tests that start processes, need other programs or take longer"
-	@$(BIN)/$(PYTEST) --tier ci $(ARGS)
+	@$(BIN)/$(PYTEST) --tier ci $(RESUME) $(ARGS)
 
 # The last directory on PATH has Patroni. `v3-clients` runs the tests that are left out here.
 test-nightly: $(PLOTS) $(CLIENTS)/python/.ready
 	@$(MAKE) --no-print-directory etcd-3.5 || true
 	@echo "--- pytest: the slow tests, and the random ones with another seed"
 	@PATH="$$PATH:$(CURDIR)/$(CLIENTS)/python/bin" \
-	    $(BIN)/$(PYTEST) --tier nightly -m 'not v3clients' $(ARGS)
+	    $(BIN)/$(PYTEST) --tier nightly -m 'not v3clients' $(RESUME) $(ARGS)
 
 test-timed: $(READY)
 	SEED=$(SEED) $(BIN)/$(PYTEST) --search $(MINUTES) -m 'not v3clients and not release' $(ARGS)
@@ -303,7 +306,7 @@ newest-python:
 
 on-python%: $(VENV)-%/.ready
 	@echo "--- pytest on Python $*"
-	@$(VENV)-$*/bin/$(PYTEST) $(call not_slow,$(VENV)-$*) $(BY_PYTHON) $(ARGS)
+	@$(VENV)-$*/bin/$(PYTEST) $(call not_slow,$(VENV)-$*) $(BY_PYTHON) $(RESUME) $(ARGS)
 
 # The commands and the layers on the archive's CPython, which lacks some of the host's features.
 ARCHIVE_SERIES = $(shell sed -nE 's/^linux-64 python ([0-9]+\.[0-9]+).*/\1/p' packaging/archive/conda.lock)
@@ -359,7 +362,7 @@ compiled: library
 	@$(ON_COMPILED) -m jepsen_like sim --v3 --seed 1 --runs 20 --jobs $(CORES)
 	@echo "--- pytest on the compiled build"
 	@tests=$$($(BIN)/python -m tests.support.compiled) \
-	    && $(ON_COMPILED) -m $(PYTEST) -rfE $(call not_slow,$(VENV)) $$tests $(ARGS)
+	    && $(ON_COMPILED) -m $(PYTEST) -rfE $(call not_slow,$(VENV)) $$tests $(RESUME) $(ARGS)
 
 # Lists the exception handlers in compiled modules that the tests of `make compiled` never execute.
 # Line coverage is nearly free from Python 3.12 on.
@@ -397,7 +400,7 @@ v3-clients: $(READY) $(CLIENTS)/python/.ready $(CLIENTS)/old-patroni/.ready \
 	@$(MAKE) --no-print-directory etcd-3.5 || true
 	@echo "--- pytest with real v3 clients"
 	@V3_CLIENTS="$(CURDIR)/$(CLIENTS)" PATH="$(CURDIR)/$(CLIENTS)/python/bin:$$PATH" \
-	    $(BIN)/pytest -q -n 2 $(CLIENT_TESTS) $(ARGS)
+	    $(BIN)/pytest -q -n 2 $(CLIENT_TESTS) $(RESUME) $(ARGS)
 
 # The fixtures, the client and `kvraft dev` on the Windows build of Python; installs 900 MB.
 # Under Wine 8, opening a TLS channel of grpcio crashes the process.
@@ -594,7 +597,7 @@ release: $(READY) ## build the release files into dist; test them, the container
 
 # The tests of the files in dist. `containers` and `distributions` run the remaining ones.
 test-release: $(READY)
-	@$(BIN)/$(PYTEST) --tier release -m 'not image' --ignore $(DISTRIBUTION_TESTS) $(ARGS)
+	@$(BIN)/$(PYTEST) --tier release -m 'not image' --ignore $(DISTRIBUTION_TESTS) $(RESUME) $(ARGS)
 
 # All release files, each with a smoke test: the source archive, the wheels, the archive for Linux
 # and the Debian packages; 3 minutes per Python.

@@ -29,7 +29,7 @@ from tests.support.compiled import GUARDED, REPLACES_COMPILED, GuardedMonkeyPatc
 from tests.support.leftovers import end_with_this_process
 from tests.support.loops import LOOPS, forget_where_things_were_made
 
-pytest_plugins = ["tests.support.seeds"]
+pytest_plugins = ["tests.support.resume", "tests.support.seeds"]
 
 LEFT_OUT: Final = pytest.StashKey[set[str]]()  # why tests were deselected
 # The path of a Unix socket has at most 103 bytes on macOS, and a file in `tmp_path` adds about 85.
@@ -194,6 +194,15 @@ def sort_longest_first(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: allowed_s.get(item.path, 0), reverse=True)
 
 
+def extend_nightly_timeouts(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Replace only the default of setup.cfg, not a test's own timeout or that of `--timeout`."""
+    if config.getoption("--timeout") is None:
+        for item in items:
+            is_nightly = "nightly" in (config.getoption("--tier"), tiers.tier_of(item))
+            if is_nightly and item.get_closest_marker("timeout") is None:
+                item.add_marker(pytest.mark.timeout(tiers.NIGHTLY_TIMEOUT_S))
+
+
 @pytest.hookimpl(trylast=True)  # after -m and -k: what they deselect is not reported
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     sort_longest_first(items)
@@ -212,5 +221,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             selected.append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
+    extend_nightly_timeouts(config, items)
     if hasattr(config, "workeroutput"):
         config.workeroutput["left_out"] = sorted(config.stash[LEFT_OUT])

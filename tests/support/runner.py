@@ -2,7 +2,8 @@
 
 Each part is a target of the Makefile. All of them run, even after a failure, and a table follows. A
 part counts as not run if it succeeds but prints `not run: REASON`. Each result is saved at once in
-build/NAME, beside the part's log, so that an interrupted run can resume.
+build/NAME, beside the part's log, so that an interrupted run can resume. A part that hands
+PASSED_TESTS to pytest (`resume.py`) then also omits the tests that have passed.
 """
 
 from __future__ import annotations
@@ -79,18 +80,23 @@ def run_part(target: str, log: Path, *variables: str) -> Result:
     return Result(outcome, time.monotonic() - began_s, cpu_of_children_s() - cpu_s, commit, detail)
 
 
-def earlier_run(options: argparse.Namespace, file: Path) -> dict[str, Result]:
-    """The results that this run continues from."""
+def earlier_run(options: argparse.Namespace, file: Path) -> tuple[dict[str, Result], set[str]]:
+    """The results that this run continues from, and the source versions tested so far.
+
+    Both are empty for a new run.
+    """
     try:
         saved = json.loads(file.read_text())
         results = {part: Result(*row) for part, row in saved["results"].items()}
+        versions = set(saved["versions"])
     except (OSError, ValueError, KeyError, TypeError):
-        return {}
+        return {}, set()
     if options.resume:
-        return {part: row for part, row in results.items() if row.outcome == PASSED}
+        return {part: row for part, row in results.items() if row.outcome == PASSED}, versions
     is_unfinished = not results.keys() >= set(options.parts)
-    is_current = {row.commit for row in results.values()} == {source_version()}
-    return results if is_unfinished and is_current and not options.restart else {}
+    if is_unfinished and versions == {source_version()} and not options.restart:
+        return results, versions
+    return {}, set()
 
 
 def table(results: dict[str, Result], allowed: list[str]) -> str:
@@ -132,22 +138,28 @@ def main(arguments: list[str] | None = None) -> int:
     options = parse(arguments)
     file = Path("build", options.name, "results.json")
     file.parent.mkdir(parents=True, exist_ok=True)
-    results = earlier_run(options, file)
-    if results:
-        print(f"--- resuming after {', '.join(results)}; ARGS=--restart starts again")
+    results, versions = earlier_run(options, file)
+    if versions:
+        after = f" after {', '.join(results)}" if results else ""
+        print(f"--- resuming{after}; ARGS=--restart starts again")
+    else:
+        for passed in file.parent.glob("*.passed"):
+            passed.unlink()
 
     def save() -> None:
         temporary = file.with_suffix(".tmp")
-        temporary.write_text(json.dumps({"results": results}))
+        temporary.write_text(json.dumps({"results": results, "versions": sorted(versions)}))
         temporary.replace(file)
 
     status = 0
-    save()
     try:
         for number, part in enumerate(options.parts, 1):
             if part not in results:
                 print(f"=== {options.name} {number}/{len(options.parts)}: {part}", flush=True)
-                results[part] = run_part(part, file.with_name(f"{part}.log"))
+                versions.add(source_version())
+                save()
+                log, passed = file.with_name(f"{part}.log"), file.with_name(f"{part}.passed")
+                results[part] = run_part(part, log, f"PASSED_TESTS={passed}")
                 save()
     except KeyboardInterrupt:
         status = INTERRUPTED

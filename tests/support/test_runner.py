@@ -1,11 +1,13 @@
 """The runner of `make ci`, `make nightly` and `make release`, on a small Makefile."""
 
 import re
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support import runner
+from tests.support.tiers import ROOT
 
 pytestmark = pytest.mark.ci
 
@@ -16,6 +18,25 @@ bad:
 \t@echo $@ >>ran; test -e fixed
 partial:
 \t@echo 'not run: etcd is not installed'; echo 2 passed
+recording:
+\t@test -e $(PASSED_TESTS) || echo $@ >>ran; touch $(PASSED_TESTS)
+suite:
+\t@"$(PYTHON)" -m pytest -q -p tests.support.resume --passed=$(PASSED_TESTS) $(OPTIONS)
+"""
+SUITE = """
+import os, pytest
+
+@pytest.fixture(autouse=True)
+def record(request):
+    with open("ran", "a") as file:
+        print(request.node.name, file=file)
+    yield
+    assert request.node.name != "test_teardown" or os.path.exists("fixed")
+
+def test_good(): pass
+def test_teardown(): pass
+def test_bad(): assert os.path.exists("fixed")
+def test_skipped(): os.path.exists("fixed") or pytest.skip()
 """
 
 
@@ -31,9 +52,11 @@ def ran():
     return Path("ran").read_text().splitlines()
 
 
-def interrupt_at(monkeypatch, part, arguments):
+def interrupt_at(monkeypatch, part, arguments, *, has_begun=False):
     def run_part(target, *rest, original=runner.run_part):
         if target == part:
+            if has_begun:
+                original(target, *rest)
             raise KeyboardInterrupt
         return original(target, *rest)
 
@@ -98,3 +121,31 @@ def test_resume_repeats_only_what_has_not_passed():
     Path("fixed").touch()
     assert runner.main(["night", "good", "bad", "--resume"]) == 0
     assert ran() == ["good", "bad", "bad"]
+
+
+@pytest.mark.parametrize(
+    ("version", "flags", "runs"),
+    [("abc", [], 1), ("abc", ["--restart"], 2), ("edited", [], 2), ("edited", ["--resume"], 1)],
+)
+def test_only_a_resumed_run_keeps_the_record_of_passed_tests(monkeypatch, version, flags, runs):
+    interrupt_at(monkeypatch, "recording", ["night", "recording"], has_begun=True)
+    monkeypatch.setattr(runner, "source_version", lambda: version)
+    assert runner.main(["night", "recording", *flags]) == 0
+    assert len(ran()) == runs
+    assert runner.main(["night", "recording"]) == 0
+    assert len(ran()) == runs + 1
+
+
+@pytest.mark.parametrize("options", ["", "-p xdist.plugin -n 2"])
+def test_resumed_part_repeats_only_the_tests_that_have_not_passed(monkeypatch, options):
+    monkeypatch.setenv("PYTHON", sys.executable)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setenv("OPTIONS", options)
+    Path("test_sample.py").write_text(SUITE)
+    assert runner.main(["night", "suite"]) == 1
+    Path("fixed").touch()
+    interrupt_at(monkeypatch, "suite", ["night", "suite", "--resume"], has_begun=True)
+    # No test is left for this run, which is not a failure.
+    assert runner.main(["night", "suite"]) == 0
+    assert sorted(ran()[4:]) == ["test_bad", "test_skipped", "test_teardown"]

@@ -1,4 +1,4 @@
-"""The seeds of random tests, in a pytest process of their own."""
+"""The seeds of random tests and the timeouts of slow tests, in a pytest process of their own."""
 
 import os
 import subprocess
@@ -25,6 +25,15 @@ def test_property(number):
 @pytest.mark.parametrize("seed", [5])
 def test_listed(seed):
     pass
+"""
+TIMEOUTS = """
+from pytest import mark, param
+
+@mark.parametrize("expected", [
+    [], param([600], marks=mark.slow), param([30], marks=[mark.slow, mark.timeout(30)])
+])
+def test_timeout(request, expected):
+    assert [marker.args[0] for marker in request.node.iter_markers("timeout")] == expected
 """
 
 
@@ -62,3 +71,14 @@ def test_nightly_draws_the_same_values_until_the_seed_changes(run_tests):
 def test_a_search_runs_random_tests_until_its_time_is_up(run_tests):
     assert run_tests("--search", "10")[-1].startswith("2 passed, 1 deselected")
     assert run_tests("--search", "1e-9")[-1].startswith("1 deselected")
+
+
+def test_a_resumed_run_draws_the_same_values(run_tests, tmp_path):
+    (tmp_path / "passed").write_text("test_sample.py::test_fixture\n")
+    _, *examples = drawn(run_tests("--tier", "nightly"))
+    assert drawn(run_tests("--tier", "nightly", "--passed=passed")) == examples
+
+
+def test_nightly_tests_get_a_longer_timeout_unless_they_have_their_own(run_tests, tmp_path):
+    (tmp_path / "test_sample.py").write_text(TIMEOUTS)
+    assert run_tests("--slow")[-1].startswith("3 passed")

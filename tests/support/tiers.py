@@ -17,6 +17,8 @@ from kvraft.lib import system
 
 ROOT = Path(__file__).parents[2]
 TIERS = ("quick", "ci", "nightly", "release")
+# A timeout only has to stop a hung test. Slow tests share their cores with other tests' clusters.
+NIGHTLY_TIMEOUT_S = 600
 
 # marker -> (the program that it needs, how to install it)
 PROGRAMS = {
