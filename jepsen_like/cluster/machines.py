@@ -12,6 +12,7 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final, Self
@@ -84,7 +85,11 @@ def _remove_stale(groups: Path) -> None:
     """Remove the empty cgroups that killed tests have left."""
     for group in groups.glob("kvraft-*-*"):
         if not Path("/proc", group.name.split("-")[1]).exists():
-            _remove(group)
+            # Another test process may be removing the same group.
+            with suppress(OSError):
+                # The owner of a populated group may be alive in another PID namespace.
+                if "populated 0" in (group / "cgroup.events").read_text():
+                    _remove(group)
 
 
 class Machine:
