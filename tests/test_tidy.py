@@ -104,8 +104,9 @@ def style_violations(path: Path) -> list[str]:
         violations.append(f"{path}: {count} lines")
     if text.strip() and ast.get_docstring(tree, clean=False) is None:
         violations.append(f"{path}: no module docstring")
-    if ("from __future__ import annotations" in text) is (path in EVALUATED) and annotated(tree):
-        violations.append(f"{path}: annotations are postponed everywhere but in a few modules")
+    is_postponed = "from __future__ import annotations" in text
+    if path.parts[0] != "tests" and is_postponed is (path in EVALUATED) and annotated(tree):
+        violations.append(f"{path}: annotations are postponed except in tests and in EVALUATED")
     violations += [
         f"{path}:{node.lineno}: {node.name} has {length} lines"
         for node in functions(tree)

@@ -324,17 +324,32 @@ def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
 @pytest.mark.ci
 def test_no_optional_attribute_is_read_after_a_call_may_have_changed_it(trees) -> None:
     """mypyc narrows it to the type that the function has assigned, and rejects any other."""
-    found = {
-        f"{path}: {made.name}.{function.name}: {attribute}"
-        for path, tree in trees.items()
+    harmless = "kvraft/server/http/port.py: Port.pause: _paused_connections"  # no call changes it
+    assert report(trees, narrowed_attributes) <= {harmless}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "body", "found"),
+    [
+        ("int | None", "self.a = None; self.g(); return self.a", ["C.f: a"]),
+        ("int | None", "self.g(); self.a = None; return self.a", []),
+        ("int", "self.a = 1; self.g(); return self.a", []),
+    ],
+)
+def test_optional_attribute_that_is_read_after_a_call_is_detected(annotation, body, found) -> None:
+    source = f"class C:\n def __init__(self): self.a: {annotation} = 0\n def f(self): {body}"
+    assert narrowed_attributes(ast.parse(source)) == found
+
+
+def narrowed_attributes(tree: ast.Module) -> list[str]:
+    return [
+        f"{made.name}.{function.name}: {attribute}"
         for made in classes(tree)
         for function in made.body
         if isinstance(function, ast.FunctionDef)
         for attribute in read_after_call(function)
         if attribute in varying(made)
-    }
-    harmless = "kvraft/server/http/port.py: Port.pause: _paused_connections"  # no call changes it
-    assert found == {harmless}
+    ]
 
 
 def varying(made: ast.ClassDef) -> set[str]:
