@@ -32,6 +32,7 @@ RESPONSES = {
     "Watch": mvcc.WatchResponse,
     "LeaseKeepAlive": mvcc.LeaseResponse,
     "LeaseTimeToLive": mvcc.LeaseTimeToLiveResponse,
+    "LeaseLeases": mvcc.LeaseLeasesResponse,
     "Alarm": mvcc.AlarmResponse,
     "Status": messages.StatusResponse,
     "HashKV": messages.HashKvResponse,
@@ -45,6 +46,9 @@ RESPONSES = {
     "Campaign": messages.CampaignResponse,
     "Authenticate": messages.AuthenticateResponse,
     "AuthStatus": messages.AuthStatusResponse,
+    "UserList": messages.UserListResponse,
+    "RoleList": messages.RolesResponse,
+    "Leader": messages.LeaderResponse,
     "Observe": messages.LeaderResponse,
     "Snapshot": messages.SnapshotResponse,
 }

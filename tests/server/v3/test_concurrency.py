@@ -8,7 +8,8 @@ import signal
 import pytest
 
 from kvraft.core.mvcc import errors
-from kvraft.core.mvcc.errors import Code
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.server.v3.concurrency import ElectionReads
 from kvraft.server.v3.messages import CampaignRequest, LeaderRequest, ProclaimRequest, UnlockRequest
 from tests.server.v3.services import failure, serving
 from tests.support.loops import until
@@ -65,6 +66,45 @@ async def test_a_late_cancellation_does_not_take_the_lock_from_the_retry(tmp_pat
         stalled.member.running.member.resume()
         await until(lambda: not len(replica.proposals))
         assert (await leader.get(b"n/2")).total == 1
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
+@pytest.mark.parametrize("is_repeated", [False, True])
+@pytest.mark.parametrize("fault", ["canceled write", "canceled read", "failed read"])
+async def test_a_failed_call_releases_the_lock_unless_an_earlier_call_holds_it(
+    tmp_path, monkeypatch, method, is_repeated, fault
+):
+    is_reading = asyncio.Event()
+
+    async def read(*_):
+        if fault == "failed read":
+            raise RpcError(*errors.STOPPED)
+        is_reading.set()
+        await asyncio.Future()
+
+    async with serving(tmp_path) as [client]:
+        running, request = client.member.running, CampaignRequest(b"n", 1)
+        await client.grant(900, 1)
+        if is_repeated:
+            await client.call(method, request)
+        monkeypatch.setattr(ElectionReads, "read", read)
+        running.member.pause()
+        call = await client.open(method, request)
+        await until(lambda: len(running.replica.proposals))
+        if fault != "canceled write":
+            running.member.resume()
+        if fault == "canceled read":
+            await is_reading.wait()
+        elif fault == "failed read":
+            assert await failure(call.receive()) == errors.STOPPED
+        call.cancel()
+        await until(lambda: not running.v3.backend.call_count)
+        running.member.resume()
+        # The first write follows the call's own write, and the second follows any deletion.
+        await client.put(b"other")
+        await client.put(b"other")
+        assert (await client.get(b"n/1")).total == int(is_repeated)
 
 
 @pytest.mark.ci
