@@ -4,7 +4,7 @@ A `Lock` generates its own keys. A claim is for a key whose name and value other
 on, such as a role that different implementations compete for. Waiters are not served in order.
 `kvraft.client.lock` explains what a TTL does and does not guarantee.
 
-The value identifies the holder, so it must be unique to each client. A client that finds its own
+The value identifies the holder, so it must be unique to each claim. A client that finds its own
 value resumes that key, which an earlier process or a request with a lost response has written. With
 `resume=False` it waits for such a key as for any other, so clients may share a value. Refreshes and
 deletes are conditional on the modified index, so they never affect another client's key.
@@ -48,8 +48,10 @@ def outranks_none(_value: str) -> bool:
 class Claim(MutexBase):
     """A lock on a fixed key; created by `client.claim(key, value, ttl=30)`. Use it like `Lock`:
 
-        async with client.claim("/roles/scheduler", "host-7", ttl=10):
+        async with client.claim("/roles/scheduler", f"host-7 {uuid.uuid4().hex}", ttl=10):
             ...  # interrupted, with LockLost, if the key is lost
+
+    Claims with equal values do not exclude each other: each resumes the other's key.
 
     If `outranks(value)` is true for the current holder's value, the claim preempts that holder. It
     then waits out the holder's remaining TTL: the holder may not notice its loss any earlier.

@@ -15,10 +15,8 @@
     +-- LockLost, LeaseLost   a lock, leadership or key is lost
     +-- LockTimeout           a lock, or an election, was not won in time
 
-After `OutcomeUnknown` the change may have been applied, may still be, or never will be. To find
-out, read the key with `quorum=True`, or make writes idempotent (compare-and-swap). Error codes 300
-to 399 (Raft internals, elections) become `DidNotHappen` or `OutcomeUnknown`, depending on their
-cause. (etcd-2.3.8.md, section 12.)
+Error codes 300 to 399 (Raft internals, elections) become `DidNotHappen` or `OutcomeUnknown`,
+depending on their cause. (etcd-2.3.8.md, section 12.)
 """
 
 from __future__ import annotations
@@ -122,7 +120,11 @@ class QuotaExceeded(EtcdError, DidNotHappen):
 
 
 class OutcomeUnknown(ClientError):
-    """A change may have been applied, or may still be: read with `quorum=True` to find out."""
+    """A change may have been applied, or may still be.
+
+    A read proves that it was applied only if it finds a value that is unique to this write. Any
+    other value proves nothing, and neither does the `CompareFailed` of a retry.
+    """
 
 
 class ReadFailed(ClientError):

@@ -244,7 +244,8 @@ class KeyMethods(KeyOperations):
 
         Args:
             key: The path of the key.
-            value: Identifies the holder, so it must be unique to each client.
+            value: Identifies the holder, so it must be unique. Claims with equal values do not
+                exclude each other, even within one client.
             ttl: The seconds until the key of a dead holder expires.
             outranks: Given the current holder's value, returns whether to preempt that holder. By
                 default, no holder is preempted.
@@ -287,7 +288,8 @@ class KeyMethods(KeyOperations):
         Args:
             directory: The directory whose keys hold the values, as JSON.
             timeout_s: Loading raises MappingTimeout after this time; by default, the client's
-                timeout. `math.inf` waits for the cluster indefinitely.
+                timeout. `math.inf` waits for the cluster indefinitely. By default, a node without
+                a quorum raises ReadFailed after one read.
         """
         shared = SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
         shared._may_queue = timeout_s is None
@@ -310,5 +312,6 @@ class KeyMethods(KeyOperations):
         Raises:
             CompareFailed: Every attempt conflicted with another writer. If the last writer created
                 or deleted the key, the error is KeyExists or KeyNotFound.
+            OutcomeUnknown: The write may have been applied, so another call may apply it twice.
         """
         return await rewrite(self, key, derive, ttl=ttl)

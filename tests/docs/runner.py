@@ -401,3 +401,9 @@ def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
             return False
         time.sleep(POLL_S)
     return True
+
+
+def block_with(page: str, marker: str) -> str:
+    """The first block of a page that contains `marker`."""
+    blocks = markdown.parse((ROOT / "docs" / page).read_text("utf-8")).blocks
+    return next(text for each in blocks if marker in (text := "\n".join(each.text)))

@@ -20,8 +20,7 @@ import pytest
 
 import kvraft
 from kvraft.testing import Cluster
-from tests.docs import markdown
-from tests.docs.runner import ROOT
+from tests.docs.runner import ROOT, block_with
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux, pytest.mark.asyncio, pytest.mark.timeout(600)]
@@ -31,12 +30,6 @@ PRINTED_URL = "http://127.0.0.1:2379"
 # This outlasts 60 s, the longest TTL of a recipe.
 OUTAGE_S = 62
 EXIT_LOCK_LOST = 76
-
-
-def block(page, marker):
-    """The first block of a page that contains `marker`."""
-    blocks = markdown.parse((ROOT / "docs" / page).read_text("utf-8")).blocks
-    return next(text for each in blocks if marker in (text := "\n".join(each.text)))
 
 
 def snippet(page, start):
@@ -118,8 +111,8 @@ class Reader:
 
 
 async def service_discovery(reader):
-    await reader.python(block(COOKBOOK, "client.lease("))
-    reader.python(block(COOKBOOK, "client.watch(").replace("break", "pass"))
+    await reader.python(block_with(COOKBOOK, "client.lease("))
+    reader.python(block_with(COOKBOOK, "client.watch(").replace("break", "pass"))
     await until(lambda: reader.printed)
     reader.cancel_at_end(reader.names["registration"])
     yield
@@ -129,7 +122,7 @@ async def service_discovery(reader):
 
 
 async def watcher(reader):
-    reader.python(block(GUIDE, "client.watch(").replace("break", "pass"))
+    reader.python(block_with(GUIDE, "client.watch(").replace("break", "pass"))
     await until(lambda: len(reader.printed) > 1)
     yield
     await reader.set("/services/db", "after")
@@ -137,7 +130,7 @@ async def watcher(reader):
 
 
 async def holder(page, marker, key, reader):
-    task = reader.python(with_endless_work(block(page, marker)))
+    task = reader.python(with_endless_work(block_with(page, marker)))
     await until(lambda: reader.printed)
     if standby := reader.names.get("other"):
         reader.cancel_at_end(standby)
@@ -159,7 +152,7 @@ async def holder(page, marker, key, reader):
 
 async def blocking_holder(reader):
     await reader.set("/greeting", "hello")
-    source = block("../README.md", "client.lock(").replace(PRINTED_URL, reader.url)
+    source = block_with("../README.md", "client.lock(").replace(PRINTED_URL, reader.url)
     # The guide's recipe holds a lock of the same name.
     source = source.replace("nightly-report", "blocking")
     reader.write("job.py", f"{source}\n        open('finish').read()\n")
@@ -182,7 +175,7 @@ async def leader_observer(reader):
 
 
 async def mapping(reader):
-    reader.python(with_endless_work(block(COOKBOOK, "client.mapping(")))
+    reader.python(with_endless_work(block_with(COOKBOOK, "client.mapping(")))
     await until(lambda: reader.printed)
     yield
     await reader.set("/settings/size", "2")
@@ -191,7 +184,7 @@ async def mapping(reader):
 
 async def queue_worker(reader):
     wait = snippet(COOKBOOK, "await client.wait(")
-    source = block(COOKBOOK, "create_in_order").removesuffix("await client.close()")
+    source = block_with(COOKBOOK, "create_in_order")
     fill, drain = source.split("\n", 1)
     await reader.python(f"{fill}\n{drain}\n{drain}")
     task = reader.python(f"{wait}\n{drain}")
@@ -227,8 +220,8 @@ async def watch_command(page, start, key, reader):
 
 
 async def confd(reader):
-    reader.write("web/conf.d/sites.toml", block("confd.md", "site.conf.j2"))
-    reader.write("web/templates/site.conf.j2", block("confd.md", "server_name"))
+    reader.write("web/conf.d/sites.toml", block_with("confd.md", "site.conf.j2"))
+    reader.write("web/templates/site.conf.j2", block_with("confd.md", "server_name"))
     (reader.directory / "enabled").mkdir()
     await reader.set("/sites/shop/port", "8001")
     command = snippet("confd.md", "kvraft-confd -onetime -confdir web")
