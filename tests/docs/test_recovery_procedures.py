@@ -66,6 +66,7 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
         # The old files show that the backup is outdated, although it has as many keys.
         (old_files,) = re.findall(r"run: kvraft verify (.*)", printed)
         assert content_of(old_files) == latest != saved
+        assert content_of("/var/lib/kvraft --env-file /etc/kvraft/kvraft.env") == saved
         site.on_each(start)
         expect_everywhere("good")
         assert checked_content(site) == saved

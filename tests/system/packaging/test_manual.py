@@ -58,8 +58,9 @@ def flags_of_tool(command: str, capsys: pytest.CaptureFixture[str]) -> set[str]:
 
 
 def flags_of_kvraftctl() -> set[str]:
-    """The global flags, and the flags of the commands that etcdctl lacks."""
-    found = {name for flag in table.GLOBAL_FLAGS for name in flag.names}
+    """The global flags, and the flags of `cluster-health` and the commands that etcdctl lacks."""
+    (health,) = (command for command in table.COMMANDS if command.name == "cluster-health")
+    found = {name for flag in (*table.GLOBAL_FLAGS, *health.flags) for name in flag.names}
     for command in table.EXTRA_COMMANDS:
         found |= set(FLAG.findall(build_parser(command).format_help()))
     return found
