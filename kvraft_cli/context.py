@@ -102,7 +102,25 @@ class Context:
         """Create the session as `api` does, but without credentials."""
         assert self._session is None
         self._credentials = ""
-        return self.api
+        return self.session(synchronised=self.may_use_advertised_urls())
+
+    def may_use_advertised_urls(self) -> bool:
+        """Return `syncs_endpoints`, unless an advertised URL reaches another store."""
+        from kvraft_cli.other_store import find_other_store
+        from kvraft_cli.session import Session
+
+        if not self.syncs_endpoints:
+            return False
+        endpoints, timeout_s = (
+            self.endpoints(),
+            self._option("timeout", self.flags.seconds, DURATION),
+        )
+        session = Session(
+            self.transport, endpoints, timeout_s=timeout_s, total_timeout_s=self.total_timeout_s
+        )
+        if url := find_other_store(session):
+            self.warn(f"using only --endpoints, because the advertised {url} is another store")
+        return url is None
 
     def session(self, *, synchronised: bool) -> Session:
         """Return the session with the cluster; the first call creates it."""

@@ -35,12 +35,22 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, TypeVar
 
 from kvraft.client.client import Client
+from kvraft.client.codec import object_of, text_of
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
 from kvraft.lib import system
 from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
 from kvraft.lib.cli.flags import Command
 from kvraft.lib.cli.tls import TlsFiles, reloading_context
 from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.http.message import (
+    MAX_RESPONSE_BYTES,
+    ConnectError,
+    ConnectionLost,
+    Response,
+    basic_auth,
+    encode_request,
+)
+from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft.lib.system import loops
 from kvraft_cli.table import PROGRAM
 
@@ -56,6 +66,8 @@ EXIT_INTERRUPTED: Final = 130
 TREE_TIMEOUT_S: Final = 120.0
 
 CONNECT_TIMEOUT_S: Final = 5.0
+# The errors of `fetch`. ValueError means that the URL is invalid.
+FETCH_ERRORS: Final = (ConnectError, ConnectionLost, ValueError)
 NO_PROXY_NOTE: Final = (
     "\nkvraftctl connects directly, and ignores http_proxy and similar variables.\n"
 )
@@ -189,6 +201,15 @@ def describe_error(error: Exception, user_option: str = "--username") -> str:
     if isinstance(error, OSError) and error.filename is not None:
         return f"{error.filename}: {(error.strerror or str(error)).lower()}"
     return str(error)
+
+
+def describe_rejection(status: int, body: bytes) -> str:
+    """Describe an error response of the v2 API."""
+    if status == 401:
+        return "status 401; pass a user with write permission: --username NAME[:PASSWORD]"
+    document = object_of(body)
+    parts = f"status {status}", text_of(document, "message"), text_of(document, "cause")
+    return ": ".join(filter(None, parts))
 
 
 # --- flags ------------------------------------------------------------------------------
@@ -329,11 +350,18 @@ def split_user(given: str | None) -> tuple[str | None, str | None]:
     return (name, password) if colon else (None, None)
 
 
-def connect(context: Context, *, only_given: bool = False) -> Client:
-    """Create a client from the global options. `only_given` disables endpoint synchronization."""
+def connect(context: Context) -> Client:
+    """Create a client from the global options."""
     urls = ",".join(map(str, context.endpoints()))
-    sync = context.syncs_endpoints and not only_given
-    return _make_client(context, urls, global_login(context), "--endpoints", sync=sync)
+    login = global_login(context)
+    return _make_client(context, urls, login, "--endpoints", sync=context.may_use_advertised_urls())
+
+
+def connect_given(context: Context, timeout_s: float) -> Client:
+    """Create a client for short requests that uses exactly the given endpoints."""
+    urls = ",".join(map(str, context.endpoints()))
+    login = global_login(context)
+    return _make_client(context, urls, login, "--endpoints", sync=False, timeout_s=timeout_s)
 
 
 def connect_side(context: Context, settings: Settings, side: str, login: Login) -> Client:
@@ -344,7 +372,15 @@ def connect_side(context: Context, settings: Settings, side: str, login: Login) 
     return _make_client(context, getattr(settings, side), login, side.upper(), sync=False)
 
 
-def _make_client(context: Context, urls: str, login: Login, argument: str, *, sync: bool) -> Client:
+def _make_client(
+    context: Context,
+    urls: str,
+    login: Login,
+    argument: str,
+    *,
+    sync: bool,
+    timeout_s: float | None = None,
+) -> Client:
     """Create a client. Raises CommandFailed for an invalid URL, or for the URL of a key.
 
     With a key's URL, every request would name a key below it, and the cluster would seem empty.
@@ -362,7 +398,7 @@ def _make_client(context: Context, urls: str, login: Login, argument: str, *, sy
             username=user[0],
             password=user[1],
             tls=reloading_context(files) if any(files) else None,
-            timeout_s=max(TREE_TIMEOUT_S, context.total_timeout_s),
+            timeout_s=timeout_s or max(TREE_TIMEOUT_S, context.total_timeout_s),
             connect_timeout_s=CONNECT_TIMEOUT_S,
             sync_endpoints=sync,
         )
@@ -382,6 +418,24 @@ async def open_pool(files: TlsFiles) -> AsyncIterator[Pool]:
         yield pool
     finally:
         await pool.close()
+
+
+async def fetch(
+    pool: Pool,
+    url: str,
+    path: str,
+    timeout_s: float,
+    method: str = "GET",
+    credentials: str | None = None,
+) -> Response:
+    """Send a repeatable request to one URL, without failover. Raises one of `FETCH_ERRORS`."""
+    headers = [("Host", host_header(url))]
+    if credentials:
+        headers.append(("Authorization", basic_auth(credentials)))
+    request = encode_request(method, path_prefix(url) + path, headers)
+    return await pool.exchange(
+        url, request, timeout_s=timeout_s, max_bytes=MAX_RESPONSE_BYTES, head_only=method == "HEAD"
+    )
 
 
 @asynccontextmanager

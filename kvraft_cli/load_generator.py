@@ -11,17 +11,17 @@ import random
 import time
 from array import array
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.client.http import basic_authorization
-from kvraft.lib.http.message import MAX_RESPONSE_BYTES
+from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost
 from kvraft.lib.net.addresses import host_header, path_prefix
 
 if TYPE_CHECKING:
     from kvraft.lib.http.client_connection import Connection
-    from kvraft.lib.http.message import ConnectError, ConnectionLost
     from kvraft.lib.http.pool import Pool
 
 KINDS: Final = ("put", "get", "quorum", "watch")
@@ -30,6 +30,11 @@ BAR_WIDTH: Final = 40
 PERCENTILES: Final = (50, 90, 99, 99.9)
 # The timeout of the version request that opens a connection before the measured requests.
 CONNECT_TIMEOUT_S: Final = 5
+# A server that takes longer counts as hung. By default, it reports its own timeout after 7 s.
+RESPONSE_TIMEOUT_S: Final = 10
+
+# Receives the latency in seconds, the status, and the first piece of the body.
+OnResponse = Callable[[float, int, bytes], None]
 
 
 class Server(NamedTuple):
@@ -114,7 +119,7 @@ class RequestLoop:
         self,
         server: Server,
         next_request: Callable[[], bytes | None],
-        on_response: Callable[[float, int], None],
+        on_response: OnResponse,
     ) -> None:
         self.connection: Connection | None = None
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -123,6 +128,21 @@ class RequestLoop:
         self._on_response = on_response
         self._sent_s = 0.0
         self._status = 0
+        self._first_piece = b""
+
+    def stop(self) -> None:
+        """Send no further request."""
+        self._next_request = lambda: None
+
+    async def wait(self) -> None:
+        """Wait for the last response. Raises ConnectError or ConnectionLost."""
+        while not self.done.done():
+            remaining_s = self._sent_s + RESPONSE_TIMEOUT_S - time.perf_counter()
+            if remaining_s <= 0:
+                self._server.pool.cancel(self)
+                raise ConnectionLost(f"{self._server.url} does not respond")
+            await asyncio.wait((self.done,), timeout=remaining_s)
+        self.done.result()
 
     def send(self) -> None:
         request = self._next_request()
@@ -136,11 +156,12 @@ class RequestLoop:
         self, status: bytes, _headers: bytes, _has_length: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
+        self._first_piece = body
         self.on_body(body, complete)
 
     def on_body(self, _data: bytes, complete: bool) -> None:
         if complete:
-            self._on_response(time.perf_counter() - self._sent_s, self._status)
+            self._on_response(time.perf_counter() - self._sent_s, self._status, self._first_piece)
             self.send()
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
@@ -154,7 +175,7 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
     cpu_s, began_s = time.process_time(), time.perf_counter()
     end_s = began_s + workload.seconds
 
-    def on_response(took_s: float, status: int) -> None:
+    def on_response(took_s: float, status: int, _body: bytes) -> None:
         if status < 300:
             measured.times.append(took_s)
         else:
@@ -177,25 +198,27 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
     return measured
 
 
-async def request_version(server: Server, timeout_s: float) -> None:
-    """Request `/version`. Raises ConnectError or ConnectionLost."""
-    request = encode_get(server, "/version")
-    await server.pool.exchange(
-        server.url, request, timeout_s=timeout_s, max_bytes=MAX_RESPONSE_BYTES
-    )
-
-
 async def run_loop(
     server: Server,
     next_request: Callable[[], bytes | None],
-    on_response: Callable[[float, int], None],
+    on_response: OnResponse,
 ) -> None:
     """Run one loop to its end. Raises ConnectError or ConnectionLost."""
     # Connect first, so that connecting does not count as latency.
-    await request_version(server, CONNECT_TIMEOUT_S)
+    request = encode_get(server, "/version")
+    await server.pool.exchange(
+        server.url, request, timeout_s=CONNECT_TIMEOUT_S, max_bytes=MAX_RESPONSE_BYTES
+    )
     loop = RequestLoop(server, next_request, on_response)
     loop.send()
-    await loop.done
+    try:
+        await loop.wait()
+    except asyncio.CancelledError:
+        # A write in flight could recreate a key after the caller has removed it.
+        loop.stop()
+        with suppress(ConnectError, ConnectionLost):
+            await loop.wait()
+        raise
 
 
 # --- watches ----------------------------------------------------------------------------
@@ -240,7 +263,9 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
     for number, watcher in enumerate(watchers):
         server = servers[number % len(servers)]
         server.pool.send(server.url, watcher, encode_get(server, f"{target}?wait=true&stream=true"))
-    await asyncio.gather(*(watcher.ready for watcher in watchers))
+    opened, hung = await asyncio.wait([each.ready for each in watchers], timeout=RESPONSE_TIMEOUT_S)
+    if sum(each.exception() is not None for each in opened) or hung:
+        measured.problem = "a server does not accept watches"
     cpu_s, began_s = time.process_time(), time.perf_counter()
     sent = 0
 
@@ -252,11 +277,14 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
         stamp = b"%d-" % time.perf_counter_ns()
         return put(servers[0], target, b"value=" + stamp.ljust(len(workload.value), b"v"))
 
-    await run_loop(servers[0], next_request, lambda took_s, status: None)
+    try:
+        await run_loop(servers[0], next_request, lambda *_response: None)
+    except (ConnectError, ConnectionLost) as error:
+        measured.failed, measured.problem = 1, str(error)
     measured.seconds = time.perf_counter() - began_s
     await _wait_for_events(measured, sent * connections)
-    measured.failed = max(0, sent * connections - len(measured.times))
-    if measured.failed:
+    measured.failed += max(0, sent * connections - len(measured.times))
+    if measured.failed and not measured.problem:
         measured.problem = "events were lost: the server closes watches that are read too slowly"
     measured.cpu_share = (time.process_time() - cpu_s) / measured.seconds
     for number, watcher in enumerate(watchers):

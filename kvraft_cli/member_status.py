@@ -32,6 +32,8 @@ KEY_COUNT_METRICS: Final = ("kvraft_db_keys",)
 MEMORY_METRICS: Final = ("process_resident_memory_bytes",)
 OWN_VERSION: Final = re.compile(r'^kvraft_info\{[^}]*\bversion="([^"]*)"', re.MULTILINE)
 STARTED_CALLS: Final = re.compile(r"^grpc_server_started_total\{.*\} (\d[\d.e+]*)$", re.MULTILINE)
+PEER_CONNECTED: Final = re.compile(r'^kvraft_peer_connected\{remoteID="(\w+)"\} (\d)', re.MULTILINE)
+HEALTHY_STATE: Final = re.compile(r"(leader|follower|candidate|observers?)(, quota \d+%)?")
 COLUMNS: Final = (
     *("member", "state", "term", "commit", "applied", "lag"),
     *("writes/s", "watchers", "keys", "memory", "version", "endpoint"),
@@ -52,7 +54,10 @@ MAX_INDENT_LEVEL: Final = 8
 
 @dataclass(slots=True)
 class MemberSample:
-    """What one member reported at one time; None where a request failed."""
+    """What one member reported at one time; None where a request failed.
+
+    `url` is empty if the member has no client URL.
+    """
 
     name: str
     url: str
@@ -66,6 +71,10 @@ class MemberSample:
     headers: Mapping[str, str] | None = None
     metrics: str | None = None
     healthy: bool | None = None
+    member_id: str = ""
+    is_learner: bool = False
+    # Another member has responded at `url`, which does not show whether this member runs.
+    is_misdirected: bool = False
 
 
 @dataclass(slots=True)
@@ -114,28 +123,42 @@ class MemberRow:
     observers: list[Mapping[str, Any]] = field(default_factory=list)
     more_observers: int = 0
     v3: V3Status | None = None
+    is_learner: bool = False
+    # These two are what the other members report about this member.
+    is_followed: bool = False
+    is_disconnected: bool = False
 
     def cells(self) -> tuple[str, ...]:
         rate = None if self.writes_per_s is None else f"{self.writes_per_s:.0f}"
         memory = None if self.memory_bytes is None else f"{self.memory_bytes / 1e6:.0f} MB"
         middle = (self.term, self.commit, self.applied, self.lag, rate, self.watchers, self.keys)
         shown = ["-" if cell is None else str(cell) for cell in (*middle, memory)]
-        return (self.name, self.state, *shown, self.version or "-", self.url)
+        state = self.state.replace("follower", "learner") if self.is_learner else self.state
+        return (self.name, state, *shown, self.version or "-", self.url)
 
 
 def build_rows(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> list[MemberRow]:
     """Build one row for each member; `before` has the previous samples by URL, for rates."""
     rows = [_build_row(sample, before.get(sample.url)) for sample in now]
     furthest = max((row.commit or row.applied or 0 for row in rows), default=0)
-    for row in rows:
+    peers = [parse_peers(sample.metrics or "") for sample in now]
+    leaders = {row.leader for row in rows if row.leader}
+    for sample, row in zip(now, rows, strict=True):
+        links = [each[sample.member_id] for each in peers if sample.member_id in each]
+        row.is_disconnected = bool(links) and not any(links)
+        row.is_followed = sample.member_id in leaders
         if row.applied is not None:
             row.lag = max(0, furthest - row.applied)
     return rows
 
 
 def _build_row(sample: MemberSample, before: MemberSample | None) -> MemberRow:
+    # Behind a load balancer, the URL's previous sample can be that of another member.
+    if before is not None and before.member_id != sample.member_id:
+        before = None
     numbers = parse_metrics(sample.metrics) if sample.metrics else {}
     row = MemberRow(sample.name, sample.url, _state(sample, numbers))
+    row.is_learner = sample.is_learner or bool(numbers.get("etcd_server_is_learner"))
     headers = sample.headers or {}
     row.term = _first_metric(numbers, ("kvraft_term",), headers.get("x-raft-term"))
     row.applied = _first_metric(numbers, APPLIED_METRICS, headers.get("x-raft-index"))
@@ -183,6 +206,8 @@ def _call_rate(sample: MemberSample, before: MemberSample | None) -> float | Non
 
 
 def _state(sample: MemberSample, numbers: Mapping[str, float]) -> str:
+    if sample.is_misdirected or not sample.url:
+        return "unknown"
     if sample.self_stats is None:
         return "unreachable"
     state = str(sample.self_stats.get("state", "")).removeprefix("State").lower() or "unknown"
@@ -228,8 +253,14 @@ def parse_metrics(text: str) -> dict[str, float]:
         return {}
 
 
+def parse_peers(metrics: str) -> dict[str, bool]:
+    """Return, by ID, whether the member is connected to each other member."""
+    return {peer: value == "1" for peer, value in PEER_CONNECTED.findall(metrics)}
+
+
 def with_observers(members: Sequence[MemberRow], room: int | None = None) -> list[MemberRow]:
-    """Insert below each member the rows of its observers, about `room` of them in total."""
+    """List each member that has a URL above its observers, about `room` of them in total."""
+    members = [member for member in members if member.url]
     sources = sum(bool(member.observers or member.more_observers) for member in members)
     share = None if room is None or not sources else max(1, room // sources)
     return [row for member in members for row in (member, *_observer_rows(member, share))]
@@ -258,17 +289,31 @@ def _observer_rows(member: MemberRow, room: int | None) -> list[MemberRow]:
 
 def format_summary(rows: Sequence[MemberRow]) -> str:
     """Summarize the cluster in one line."""
+    unknown = [row for row in rows if row.state == "unknown"]
     leaders = [row.name for row in rows if row.state.startswith("leader")]
-    reachable = sum(row.state != "unreachable" for row in rows)
+    leaders = leaders or [row.name for row in unknown if row.is_followed]
+    reachable = sum(row.state != "unreachable" for row in rows) - len(unknown)
     terms = sorted({row.term for row in rows if row.term is not None})
     text = f"{plural(len(rows), 'member')}, {reachable} reachable"
     text += f", leader {leaders[0]}" if len(leaders) == 1 else ""
-    text += ", NO LEADER" if not leaders else ""
+    text += (
+        ", NO LEADER" if not leaders and (reachable or not any(row.url for row in unknown)) else ""
+    )
     text += f", {len(leaders)} LEADERS: {', '.join(leaders)}" if len(leaders) > 1 else ""
     text += f", term {terms[-1]}" if terms else ""
     observers = sum(len(row.observers) + row.more_observers for row in rows)
     text += f", {plural(observers, 'observer')}" if observers else ""
     text += ", ALARM NOSPACE" if any(row.v3 and row.v3.alarm for row in rows) else ""
+    unchecked = [row for row in unknown if not row.is_disconnected]
+    learners = [row for row in rows if row.is_learner]
+    for label, named in (
+        ("NOT CONNECTED", [row for row in unknown if row.is_disconnected]),
+        ("unknown", [row for row in unchecked if row.url]),
+        ("without a client URL", [row for row in unchecked if not row.url]),
+        ("learner" if len(learners) == 1 else "learners", learners),
+    ):
+        if named:
+            text += f", {len(named)} {label} ({', '.join(one_line(row.name) for row in named)})"
     return text
 
 
@@ -308,9 +353,10 @@ def fit_table(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]:
 
 def to_document(rows: Sequence[MemberRow]) -> dict[str, Any]:
     """Convert the rows to a JSON document."""
-    members = [asdict(row) for row in rows]
+    members = [asdict(row) for row in rows if row.url]
     for member in members:
-        del member["own_version"]
+        for name in ("own_version", "is_learner", "is_followed", "is_disconnected"):
+            del member[name]
         if member["v3"] is None:
             del member["v3"]
     return {"members": members, "summary": format_summary(rows)}

@@ -9,22 +9,27 @@ import secrets
 import time
 from argparse import ArgumentTypeError
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
+from kvraft.client.codec import without_downgrades
 from kvraft.client.errors import ClientError, KeyNotFound
+from kvraft.client.requests import key_target
 from kvraft.lib import limits, system
-from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft_cli.extra_command import (
     EXIT_DIFFERENT,
+    FETCH_ERRORS,
     CommandFailed,
     Parser,
     Settings,
     add_seconds,
     add_switch,
     add_value,
-    connect,
+    connect_given,
+    describe_rejection,
+    fetch,
     integer_parser,
     open_pool,
     parse_key,
@@ -33,9 +38,11 @@ from kvraft_cli.extra_command import (
     split_user,
 )
 from kvraft_cli.load_generator import (
+    CONNECT_TIMEOUT_S,
     KIND_LABELS,
     KINDS,
     PERCENTILES,
+    RESPONSE_TIMEOUT_S,
     Measurement,
     RequestFactory,
     Server,
@@ -43,7 +50,6 @@ from kvraft_cli.load_generator import (
     histogram,
     make_server,
     percentile,
-    request_version,
     run_load,
     run_loop,
     run_watch,
@@ -122,20 +128,21 @@ async def run(context: Context, settings: Settings) -> int:
     system.raise_descriptor_limit(settings.connections + limits.RESERVED_DESCRIPTORS)
     value = b"v" * settings.value_bytes
     workload = Workload(prefix, settings.keys, value, settings.connections, settings.seconds)
-    # A password is for the endpoints that the user named, not for all that members advertise.
     async with (
-        connect(context, only_given=context.credentials() is not None) as client,
+        connect_given(context, max(RESPONSE_TIMEOUT_S, context.total_timeout_s)) as client,
         open_pool(context.tls_files()) as pool,
     ):
         await _check_prefix_unused(client, prefix)  # also raises if there is no server
-        servers = await _reachable_servers(context, client, pool)
-        print_line(
-            context.stderr,
-            f"writing {plural(settings.keys, 'key')} below {prefix} at "
-            f"{plural(len(servers), 'endpoint')}"
-            + ("" if settings.keep else "; they will be removed at the end"),
-        )
+        urls = client.endpoints[:1]
         try:
+            urls = await _urls_of_store(context, client, pool, prefix)
+            servers = [make_server(url, split_user(context.credentials()), pool) for url in urls]
+            print_line(
+                context.stderr,
+                f"writing {plural(settings.keys, 'key')} below {prefix} at "
+                f"{plural(len(servers), 'endpoint')}"
+                + ("" if settings.keep else "; they will be removed at the end"),
+            )
             await _create_keys(servers, workload)
             results: list[Measurement] = []
             for kind in settings.kinds:
@@ -148,7 +155,7 @@ async def run(context: Context, settings: Settings) -> int:
                     _print_result(context, results[-1], first=len(results) == 1)
         finally:
             if not settings.keep:
-                await asyncio.shield(_remove_keys(context, client, prefix))
+                await asyncio.shield(_remove_keys(context, pool, urls, prefix))
     if settings.json:
         print_line(
             context.stdout, json.dumps({"results": [_to_document(each) for each in results]})
@@ -159,18 +166,36 @@ async def run(context: Context, settings: Settings) -> int:
     return EXIT_DIFFERENT if any(each.failed for each in results) else 0
 
 
-async def _reachable_servers(context: Context, client: Client, pool: Pool) -> list[Server]:
-    """Return the reachable endpoints, including advertised ones if synchronization is on."""
-    user = split_user(context.credentials())
-    found = []
-    for url in dict.fromkeys(client.endpoints):
-        server = make_server(url, user, pool)
+async def _urls_of_store(context: Context, client: Client, pool: Pool, prefix: str) -> list[str]:
+    """Return the given and advertised URLs that show a value which the client has just written.
+
+    An advertised `localhost` can reach another store, which may even have the same IDs.
+    """
+    # The workload overwrites this key.
+    key, token = f"{prefix}/0000000", secrets.token_hex(16)
+    await client.set(key, token)
+    urls, credentials = client.endpoints, context.credentials()
+    # A password is for the endpoints that the user named, not for all that members advertise.
+    if context.syncs_endpoints and credentials is None:
+        # An endpoint that cannot list the members may still serve keys.
+        with suppress(ClientError):
+            advertised = [url for member in await client.members() for url in member.client_urls]
+            urls = list(dict.fromkeys(urls + without_downgrades(urls, advertised)))
+
+    async def shows_token(url: str) -> bool:
+        path = f"{key_target(key)}?quorum=true"
         try:
-            await request_version(server, 1)
-        except (ConnectError, ConnectionLost):
-            continue
-        found.append(server)
-    return found
+            response = await fetch(pool, url, path, CONNECT_TIMEOUT_S, "GET", credentials)
+        except FETCH_ERRORS:
+            return False
+        if response.status == 404:
+            context.warn(f"skipping {url}, because it does not serve this store's keys")
+        return token.encode() in response.body
+
+    shown = await asyncio.gather(*map(shows_token, urls))
+    if not any(shown):
+        raise CommandFailed(f"cannot read {key} at any endpoint; run `kvraftctl cluster-health`")
+    return list(compress(urls, shown))
 
 
 async def _check_prefix_unused(client: Client, prefix: str) -> None:
@@ -184,25 +209,25 @@ async def _check_prefix_unused(client: Client, prefix: str) -> None:
 async def _create_keys(servers: Sequence[Server], workload: Workload) -> None:
     requests = RequestFactory("put", workload)
     numbers = iter(range(workload.keys))
-    rejected: list[int] = []
+    problems: list[str] = []
 
     async def loop(server: Server) -> None:
         def next_request() -> bytes | None:
             number = next(numbers, None)
-            return None if number is None else requests.put(server, number)
+            return None if number is None or problems else requests.put(server, number)
 
-        def on_response(took_s: float, status: int) -> None:
+        def on_response(took_s: float, status: int, body: bytes) -> None:
             if status >= 300:
-                rejected.append(status)
+                problems.append(describe_rejection(status, body))
 
         await run_loop(server, next_request, on_response)
 
-    await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILL_CONNECTIONS)))
-    if rejected:
-        raise CommandFailed(
-            f"cannot write below {workload.prefix}: status {rejected[0]}; pass a "
-            "user with write permission: --username NAME"
-        )
+    loops = (loop(servers[n % len(servers)]) for n in range(FILL_CONNECTIONS))
+    # With `return_exceptions`, every loop has ended before the keys are removed.
+    results = await asyncio.gather(*loops, return_exceptions=True)
+    problems += [str(error) for error in results if error is not None]
+    if problems:
+        raise CommandFailed(f"cannot write below {workload.prefix}: {problems[0]}")
 
 
 @contextmanager
@@ -223,17 +248,24 @@ def _progress(context: Context, kind: str, seconds: float) -> Iterator[None]:
             showing.cancel()
 
 
-async def _remove_keys(context: Context, client: Client, prefix: str) -> None:
-    try:
-        await client.delete(prefix, recursive=True)
-    except KeyNotFound:
-        pass
-    except ClientError as error:
-        print_line(
-            context.stderr,
-            f"kvraftctl bench: cannot remove {prefix}: {error}; remove it with "
-            f"kvraftctl rm --recursive {prefix}",
-        )
+async def _remove_keys(context: Context, pool: Pool, urls: Sequence[str], prefix: str) -> None:
+    path, credentials = f"{key_target(prefix)}?recursive=true", context.credentials()
+    for url in urls:
+        try:
+            status, _, body = await fetch(
+                pool, url, path, RESPONSE_TIMEOUT_S, "DELETE", credentials
+            )
+        except FETCH_ERRORS as error:
+            problem = str(error)
+            continue
+        if status in (200, 404):
+            return
+        problem = describe_rejection(status, body)
+    print_line(
+        context.stderr,
+        f"kvraftctl bench: cannot remove {prefix}: {problem}; remove it with "
+        f"kvraftctl rm --recursive {prefix}",
+    )
 
 
 # --- results ----------------------------------------------------------------------------

@@ -5,17 +5,26 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from kvraft.client.codec import object_of
+from kvraft.client.codec import is_healthy, object_of
 from kvraft.client.errors import ClientError
 from kvraft.lib import system
-from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost, encode_request
-from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft.lib.quoting import escape_controls
-from kvraft_cli.extra_command import Parser, Settings, add_seconds, add_switch, connect, open_pool
+from kvraft_cli.extra_command import (
+    FETCH_ERRORS,
+    Parser,
+    Settings,
+    add_seconds,
+    add_switch,
+    connect_given,
+    fetch,
+    open_pool,
+)
 from kvraft_cli.member_status import (
     COLUMN_GAP,
+    HEALTHY_STATE,
     MemberRow,
     MemberSample,
     build_rows,
@@ -39,9 +48,10 @@ if TYPE_CHECKING:
 EPILOG: Final = """\
 top shows one row per member. It queries each member at its advertised client URL, or at a given
 endpoint if the member is reachable only there. lag: committed entries that the member has not yet
-applied. writes/s: changes applied to the store, including expirations. A dash marks a value that
+applied. writes/s: changes of v2 keys, including expirations; it omits v3. A dash marks what
 etcd does not report. Observers are indented below the member or observer that they follow.
-The state includes the share of the v2 quota in use, if there is one.
+The state includes the share of the v2 quota in use, if there is one. It is "unknown" if another
+member responds at the URL. Members without a client URL appear only in the summary.
 A second table shows the v3 key space of the members that serve it; quota is the share in use.
 
 With --once, or without a terminal, top prints one table after one interval, because a rate needs
@@ -51,7 +61,7 @@ may require them, but never to advertised URLs.
 examples:
   kvraftctl top
   kvraftctl --endpoints http://10.0.0.1:2379 top --once
-  kvraftctl top --json | jq -r '.members[] | select(.state == "leader").name'
+  kvraftctl top --json | jq -r '.members[] | select(.state | startswith("leader")).name'
 
 exit codes: 0 success; 2 invalid arguments, or no member is reachable
 """
@@ -61,10 +71,7 @@ _STATUS_PATHS: Final = (
     "/v2/stats/self",
     "/v2/stats/store",
     "/v2/stats/observers",
-    "/health",
 )
-_UNSTYLED_STATES: Final = ("follower", "candidate", "observer", "observers")
-_STYLES: Final = {"leader": "bold", **dict.fromkeys(_UNSTYLED_STATES, "")}
 # The screen has this many lines besides the member and observer rows and the v3 table: the summary,
 # the table header, the quit hint, and two blank lines.
 _OTHER_LINES: Final = 5
@@ -116,41 +123,56 @@ class _Poller:
 
     async def poll(self) -> list[MemberRow]:
         """Sample all members once. Raises ClientError if no endpoint lists them."""
+        # Only the first list is essential. A wait for later ones keeps an old table on the screen.
+        timeout_s = REQUEST_TIMEOUT_S + (
+            0 if self._members else max(0, self._context.total_timeout_s)
+        )
         try:
-            async with connect(self._context, only_given=True) as client:
-                members = await client.members()
-            self._members = [member for member in members if member.client_urls]
+            async with connect_given(self._context, timeout_s) as client:
+                self._members = await client.members()
         except ClientError:
             # If an earlier poll listed the members, continue with that list.
             if not self._members:
                 raise
         now = await asyncio.gather(*map(self._sample_with_fallback, self._members))
         rows = build_rows(now, self._previous_samples)
-        self._previous_samples = {sample.url: sample for sample in now}
+        self._previous_samples = {sample.url: sample for sample in now if sample.self_stats}
         return rows
 
     async def _sample_with_fallback(self, member: MemberRecord) -> MemberSample:
-        """Sample a member. It may advertise a name that cannot be resolved from here."""
+        """Sample a member. From here, its advertised URL may reach nothing, or another member."""
+        if not member.client_urls:
+            return _empty_sample(member, "")
         sample = await self._sample(
             member, self._fallback_urls.get(member.id, member.client_urls[0])
         )
         if sample.self_stats is None:
-            for url in self._given_urls:
-                stats = await self._get_document(url, "/v2/stats/self")
+            urls = [url for url in (*member.client_urls, *self._given_urls) if url != sample.url]
+            found = await asyncio.gather(
+                *(self._get_document(url, "/v2/stats/self") for url in urls)
+            )
+            for url, stats in zip(urls, found, strict=True):
                 if stats is not None and stats.get("id") == member.id:
                     self._fallback_urls[member.id] = url
                     return await self._sample(member, url)
         return sample
 
     async def _sample(self, member: MemberRecord, url: str) -> MemberSample:
-        sample = MemberSample(member.name or member.id, url, time.monotonic())
-        documents, metrics = await asyncio.gather(
+        sample = _empty_sample(member, url)
+        documents, metrics, health, vote = await asyncio.gather(
             asyncio.gather(*(self._get_document(url, path) for path in _STATUS_PATHS)),
             self._get(url, "/metrics"),
+            self._get(url, "/health"),
+            self._get(url, "/readyz/non_learner"),
         )
-        sample.version, sample.self_stats, sample.store_stats, *others = documents
-        sample.observer_stats, health = others
-        sample.healthy = None if health is None else str(health.get("health")).lower() == "true"
+        sample.version, sample.self_stats, sample.store_stats, sample.observer_stats = documents
+        if (sample.self_stats or {}).get("id", member.id) != member.id:
+            return replace(_empty_sample(member, url), is_misdirected=True)
+        if health is None or health.status >= 500:
+            sample.healthy = False
+        elif (document := object_of(health.body)) is not None:
+            sample.healthy = is_healthy(document)
+        sample.is_learner = vote is not None and vote.body.startswith(b"[-]non_learner")
         sample.metrics = None if metrics is None else metrics.body.decode("utf-8", "replace")
         # With auth enabled, the member logs this request as an invalid access. Only etcd needs it.
         if sample.self_stats is not None and "kvraft_term" not in (sample.metrics or ""):
@@ -165,34 +187,32 @@ class _Poller:
 
     async def _get(self, url: str, path: str, method: str = "GET") -> Response | None:
         try:
-            request = encode_request(method, path_prefix(url) + path, [("Host", host_header(url))])
-            return await self._pool.exchange(
-                url,
-                request,
-                timeout_s=REQUEST_TIMEOUT_S,
-                max_bytes=MAX_RESPONSE_BYTES,
-                head_only=method == "HEAD",
-            )
-        except (ConnectError, ConnectionLost, ValueError):
-            # ValueError means that the URL is invalid.
+            return await fetch(self._pool, url, path, REQUEST_TIMEOUT_S, method)
+        except FETCH_ERRORS:
             return None
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:
         """Show the status on the terminal until the task is cancelled."""
         from kvraft_cli.full_screen import full_screen
 
-        last_error = ""
-        with full_screen(self._context, lambda *size: _render(rows, last_error, *size)) as redraw:
+        with full_screen(self._context, lambda *size: _render(rows, *size)) as redraw:
             while True:
                 redraw()
                 await asyncio.sleep(interval_s)
-                try:
-                    rows, last_error = await self.poll(), ""
-                except ClientError as error:
-                    last_error = f"no member is reachable: {error}"
+                rows = await self.poll()
 
 
-def _render(members: list[MemberRow], last_error: str, width: int, height: int) -> RenderableType:
+def _empty_sample(member: MemberRecord, url: str) -> MemberSample:
+    return MemberSample(member.name or member.id, url, time.monotonic(), member_id=member.id)
+
+
+def _style(state: str) -> str:
+    if HEALTHY_STATE.fullmatch(state):
+        return "bold" if state.startswith("leader") else ""
+    return "yellow" if state == "unknown" else "red"
+
+
+def _render(members: list[MemberRow], width: int, height: int) -> RenderableType:
     """Lay out the screen: the summary, the members, the observers that fit, and how to quit."""
     from rich.console import Group
     from rich.table import Table
@@ -206,9 +226,8 @@ def _render(members: list[MemberRow], last_error: str, width: int, height: int) 
         left = name in ("member", "state", "version", "endpoint")
         shown.add_column(name, justify="left" if left else "right", no_wrap=True)
     for row, cells in zip(rows, lines, strict=True):
-        style = _STYLES.get(row.state, "red")
-        shown.add_row(*(Text(escape_controls(cell)) for cell in cells), style=style)
-    title = Text(
-        escape_controls(last_error or format_summary(members)), style="red" if last_error else ""
-    )
+        shown.add_row(*(Text(escape_controls(cell)) for cell in cells), style=_style(row.state))
+    # A member that has never started has no row that could be red.
+    style = "red" if any(row.is_disconnected for row in members) else ""
+    title = Text(escape_controls(format_summary(members)), style=style)
     return Group(title, "", shown, *v3, "", Text("q: quit", style="dim"))

@@ -1,12 +1,24 @@
 """`bench`: its measurements and its arithmetic; it removes its keys."""
 
+import asyncio
 import json
 import re
+from contextlib import closing, suppress
 
 import pytest
 
-from kvraft_cli.load_generator import histogram, percentile
-from tests.cli.conftest import kvraftctl
+from kvraft.embedded.sync import SyncNode
+from kvraft.lib.cli.tls import TlsFiles
+from kvraft_cli.extra_command import open_pool
+from kvraft_cli.load_generator import (
+    Workload,
+    histogram,
+    make_server,
+    percentile,
+    run_load,
+    run_watch,
+)
+from tests.cli.conftest import interrupt, kvraftctl
 
 
 def test_percentiles_and_histogram_are_computed_from_latencies():
@@ -78,3 +90,50 @@ def test_error_names_the_invalid_argument(words, text):
     ran = kvraftctl("bench", *words)
     assert ran.code == 2
     assert text in ran.err
+
+
+@pytest.mark.ci
+def test_ctrl_c_removes_the_keys(start_member):
+    member = start_member()
+
+    def interrupt_while_writing():
+        member.client.wait("/load/0000100")
+        interrupt()
+
+    thread = member.at_next_write(interrupt_while_writing)
+    ran = member.ctl("bench", "--prefix=/load", "--kinds=put", "--seconds=100")
+    thread.join()
+    assert ran.code == 130
+    assert member.keys() == {}
+
+
+@pytest.mark.ci
+def test_full_quota_is_not_blamed_on_permissions():
+    with SyncNode(client_url="http://127.0.0.1:0", quota_backend_bytes=1 << 20) as node:
+        ran = kvraftctl("--endpoints", node.client_url, "bench", "--value-bytes=100000")
+    assert ran.code == 2
+    assert "quota" in ran.err
+    assert "permission" not in ran.err
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_workloads_end_beside_a_server_that_hangs(monkeypatch):
+    monkeypatch.setattr("kvraft_cli.load_generator.RESPONSE_TIMEOUT_S", 0.05)
+
+    async def serve(reader, writer):
+        with closing(writer), suppress(ConnectionError):
+            while request := await reader.read(4096):
+                if request.startswith(b"GET /version"):
+                    writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+    listening = await asyncio.start_server(serve, "127.0.0.1")
+    async with listening, open_pool(TlsFiles("", "", "")) as pool:
+        url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
+        servers, workload = [make_server(url, (None, None), pool)], Workload("/p", 1, b"v", 1, 100)
+        for measured in (
+            await run_load(servers, "put", workload),
+            await run_watch(servers, workload),
+        ):
+            assert measured.failed
+            assert measured.problem == f"{url} does not respond"

@@ -3,9 +3,12 @@
 import json
 import os
 import signal
+import threading
+import time
 
 import pytest
 
+from kvraft_cli.commands.top import _style
 from kvraft_cli.main import run
 from kvraft_cli.member_status import (
     COLUMNS,
@@ -277,3 +280,48 @@ def test_zero_interval_is_rejected():
     ran = kvraftctl("top", "--interval", "0")
     assert ran.code == 2
     assert "argument --interval: invalid value '0': expected at least 0.1s" in ran.err
+
+
+def test_summary_names_learners_and_members_that_cannot_be_queried():
+    links = {"b": 1, "c": 0, "d": 1, "e": 0}
+    metrics = "".join(f'kvraft_peer_connected{{remoteID="{i}"}} {up}\n' for i, up in links.items())
+    own = {"id": "a", "state": "StateFollower", "leaderInfo": {"leader": "b"}}
+    routes = {
+        "/v2/stats/self": http_response(200, own),
+        "/metrics": http_response(200, f"kvraft_term 2\n{metrics}"),
+        "/readyz/non_learner": http_response(503, "[-]non_learner failed"),
+    }
+    with Stub(by_path(routes)) as stub:
+        listed = [{"id": i, "clientURLs": [stub.url] if i in "abc" else []} for i in "abcde"]
+        routes["/v2/members"] = http_response(200, {"members": listed})
+        ran = kvraftctl("--endpoints", stub.url, "top", "--json", "--interval", "0.1")
+    document = json.loads(ran.out)
+    assert document["summary"] == (
+        "5 members, 1 reachable, leader b, term 2, 2 NOT CONNECTED (c, e), 1 unknown (b), "
+        "1 without a client URL (d), 1 learner (a)"
+    )
+    rows = [(row["state"], row["term"]) for row in document["members"]]
+    assert rows == [("follower", 2), ("unknown", None), ("unknown", None)]
+
+
+@pytest.mark.ci
+def test_endpoint_that_begins_to_hang_is_soon_unreachable():
+    finished = threading.Event()
+
+    def respond(request):
+        if sum(each.target == "/v2/members" for each in stub.seen) > 1:
+            finished.wait(60)
+        return http_response(200, {"members": [{"id": "a", "clientURLs": [stub.url]}]})
+
+    with Stub(respond) as stub:
+        began_s = time.monotonic()
+        ran = kvraftctl("--endpoints", stub.url, "top", "--json", "--interval", "0.1")
+        finished.set()
+    assert time.monotonic() - began_s < 60
+    assert json.loads(ran.out)["members"][0]["state"] == "unreachable"
+
+
+def test_a_quota_makes_only_an_unhealthy_row_red():
+    states = "leader, quota 3%", "follower, quota 3%", "follower, quota 3%, unhealthy"
+    assert list(map(_style, states)) == ["bold", "", "red"]
+    assert _style("leader, quota exceeded: 100%") == "red"
