@@ -213,7 +213,14 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "health:run",
         "check the health of every member",
         _NO_ARGUMENTS,
-        (Flag(("forever",), BOOL, "repeat the check every 10 seconds", unlisted=("f",)),),
+        (
+            Flag(("forever",), BOOL, "repeat the check every 10 seconds", unlisted=("f",)),
+            Flag(
+                ("ok-to-stop",),
+                STRING,
+                "exit with 0 if the member with this name or ID may stop, otherwise with 5",
+            ),
+        ),
     ),
     Command(
         "mk",

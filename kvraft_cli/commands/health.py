@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.client import options
 from kvraft.client.codec import is_healthy
 from kvraft.lib.cli.errors import (
+    BAD_ARGUMENTS,
     SERVER_ERROR,
     SUCCESS,
     UNHEALTHY,
@@ -46,6 +47,13 @@ _CHECK_INTERVAL_S: Final = 10
 
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    if "ok-to-stop" in flags.given:
+        if not flags.text("ok-to-stop") or arguments or flags.boolean("forever"):
+            text = "--ok-to-stop needs exactly one member's name or ID, and excludes --forever\n"
+            raise Failure(text, BAD_ARGUMENTS)
+        from kvraft_cli.commands import ok_to_stop  # slow to load
+
+        return ok_to_stop.run(context, flags.text("ok-to-stop"))
     try:
         session = context.session(synchronised=False)
         found = list_members(session, limited=False)

@@ -11,12 +11,11 @@ class Configured(Member):
     """A member that has only the settings of its `kvraft.env`."""
 
     def arguments(self):
-        return [*self.command, "--data-dir", str(self.data_dir), *self.extra_flags]
+        return [*self.prefix, *self.command, "--data-dir", str(self.data_dir), *self.extra_flags]
 
 
-@contextmanager
-def running_site(site, hosts, directory):
-    """Start the members on free ports. `hosts` maps their names to distinct addresses."""
+def configure_members(site, hosts, directory):
+    """Return unstarted members with free ports. `hosts` maps their names to distinct addresses."""
     context = ssl.create_default_context(cafile=site / "admin/ca.pem")
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     context.load_cert_chain(site / "admin/client.pem", site / "admin/client.key")
@@ -35,6 +34,13 @@ def running_site(site, hosts, directory):
         member.environment["ETCD_ELECTION_TIMEOUT"] = "3000"  # no elections on a busy machine
         member.client_url = member.environment["ETCD_ADVERTISE_CLIENT_URLS"]
         member.context = context
+    return made
+
+
+@contextmanager
+def running_site(site, hosts, directory):
+    made = configure_members(site, hosts, directory)
+    for member in made:
         member.start()
     try:
         for member in made:
