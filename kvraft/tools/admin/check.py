@@ -25,7 +25,7 @@ from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.machine import MachineMissing
 from kvraft.errors import StorageError, drop_tracebacks
-from kvraft.lib.files import DIRECTORY_MODE, parent
+from kvraft.lib.files import DIRECTORY_MODE, disk_errors, missing_dirs, parent
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import parse_address, resolve_host
@@ -244,17 +244,24 @@ def _bind_advice(problem: OSError, url: str, flag: str) -> str:
 def _check_advertised_urls(settings: ServerSettings) -> Iterator[Finding]:
     others = running_cluster.other_urls(settings.initial_cluster, settings.name)
     is_distributed = any(not _is_loopback(parse_address(url).host) for url in others)
-    for flag, urls in (
-        ("advertise-client-urls", settings.advertise_client_urls),
-        ("initial-advertise-peer-urls", settings.initial_advertise_peer_urls),
+    for flag, urls, listening in (
+        ("advertise-client-urls", settings.advertise_client_urls, settings.listen_client_urls),
+        (
+            "initial-advertise-peer-urls",
+            settings.initial_advertise_peer_urls,
+            settings.listen_peer_urls,
+        ),
     ):
+        listens_locally = all(_is_loopback(parse_address(url).host) for url in listening)
         for url in urls:
-            yield from _check_reachable(url, f"--{flag}", is_distributed)
+            yield from _check_reachable(url, f"--{flag}", is_distributed, listens_locally)
     for url in others:
         yield from _check_reachable(url, "--initial-cluster", False)
 
 
-def _check_reachable(url: str, flag: str, is_distributed: bool) -> Iterator[Finding]:
+def _check_reachable(
+    url: str, flag: str, is_distributed: bool, listens_locally: bool = False
+) -> Iterator[Finding]:
     host = parse_address(url).host
     if _is_wildcard(host):
         yield warning(
@@ -267,11 +274,17 @@ def _check_reachable(url: str, flag: str, is_distributed: bool) -> Iterator[Find
         )
     else:
         try:
-            resolve_host(host)
+            address = resolve_host(host)
         except OSError as problem:
             yield warning(
                 f"Cannot resolve the host of {url} in {flag} ({problem.strerror or problem}); "
                 "correct it, or add it to DNS or /etc/hosts."
+            )
+            return
+        if listens_locally and not _is_loopback(address):
+            yield warning(
+                f"{url} in {flag} is unreachable without a proxy, because the member listens only "
+                "on localhost; add that address, or 0.0.0.0, to the listen URLs."
             )
 
 
@@ -353,6 +366,12 @@ def _check_tls(
 
 
 def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
+    if settings.force_new_cluster:
+        yield error(
+            f"Cannot use --force-new-cluster: {settings.data_dir} contains no member data; correct "
+            "--data-dir, or omit the flag."
+        )
+        return
     if settings.join:
         # If `peer_tls` is None, the error in the TLS settings has already been reported.
         if peer_tls is not None:
@@ -537,6 +556,7 @@ _PROBE_BLOCK: Final = b"\xa5" * 4096
 _RECOMMENDED_SYNC_MS: Final = 10.0
 """The 99th percentile of sync latency that etcd's manual recommends."""
 _PROBE_FILE: Final = ".kvraft-check.tmp"
+_ACCESS_ADVICE: Final = "correct its owner and mode for the user that runs kvraft"
 _GROUP_AND_OTHERS: Final = 0o077
 _MEMORY_FILE_SYSTEMS: Final = frozenset(("tmpfs", "ramfs"))
 _NETWORK_FILE_SYSTEMS: Final = frozenset(("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs"))
@@ -559,11 +579,19 @@ def check_disk(
     yield from _check_data_dir_content(files, settings, kind, paths, peer_tls)
     try:
         yield from _check_permissions(files, paths, own_uid)
+        links = _dangling_links(files, (paths.data,) if kind is ProcessKind.PROXY else paths)
     except OSError as problem:
         yield error(
             f"Cannot access {problem.filename or paths.data} ({problem.strerror}); chown the "
             "directory to the user that runs kvraft, or choose another --data-dir."
         )
+        return
+    for link in links:
+        yield error(
+            f"{link} is a symbolic link to {files.real_path(link)}, which does not exist; mount "
+            "its disk, or correct the link."
+        )
+    if links:
         return
     directories = dict.fromkeys((paths.data, paths.wal) if settings.wal_dir else (paths.data,))
     for directory in directories:
@@ -593,6 +621,12 @@ def check_disk(
             yield from _check_sync_latency(files, existing_dir, settings.heartbeat_ms, timer)
 
 
+def _dangling_links(files: PosixFiles, paths: Iterable[str]) -> list[str]:
+    """Return the links that are in the way of the directories which a start would create."""
+    missing = {directory for path in paths for directory in missing_dirs(files, path)}
+    return sorted(filter(os.path.islink, missing))
+
+
 def _nearest_existing(files: PosixFiles, path: str) -> str:
     """Return the path if it exists, else its nearest ancestor that does."""
     while not files.exists(path):
@@ -619,8 +653,12 @@ def _check_data_dir_content(
                     f"Another process is using {paths.data} (it holds {lock}); stop it first, or "
                     "choose another --data-dir."
                 )
+            with disk_errors(paths.member):
+                yield from _check_member_access(files, paths)
             yield from _check_member_data(files, settings, paths, peer_tls, is_running=bool(lock))
-        else:
+        elif os.path.isdir(paths.member) and not files.may_append(paths.lock):
+            yield error(f"Cannot create a member in {paths.member}; {_ACCESS_ADVICE}.")
+        elif not settings.force_new_cluster:
             yield ok(f"{paths.data} has no member data yet; a new member will be created.")
     except StorageError as problem:
         yield error(f"Cannot use the data directory: {problem}.")
@@ -628,6 +666,33 @@ def _check_data_dir_content(
         # Free the loaded data, to which the tracebacks still refer.
         drop_tracebacks(problem)
         yield error("The data does not fit in the memory limit; raise the limit.")
+
+
+def _check_member_access(files: PosixFiles, paths: Paths) -> Iterator[Finding]:
+    """Check the files that a start opens in place. It replaces the others, such as the log."""
+    denied = [path for path in (paths.member, paths.wal) if not files.may_write(path)]
+    locks = [paths.lock] if parent(paths.wal) == paths.member else [paths.lock, f"{paths.wal}/lock"]
+    denied += [path for path in locks if files.exists(path) and not files.may_append(path)]
+    for path in filter(files.exists, denied):
+        yield error(f"Cannot write to {path}; {_ACCESS_ADVICE}.")
+    if files.exists(paths.starts):
+        with disk_errors(paths.starts):
+            files.read(paths.starts)
+    if files.exists(paths.snap) and not files.may_write(paths.snap):
+        yield warning(f"Cannot write snapshots to {paths.snap}; {_ACCESS_ADVICE}.")
+
+
+def _describe_forced_start(files: PosixFiles, paths: Paths) -> str:
+    if files.exists(paths.forced):
+        return (
+            "The last start had --force-new-cluster too, so the flag will remove no member that "
+            "was added since; remove the flag."
+        )
+    return (
+        "--force-new-cluster will remove all other members from the cluster, and the start will "
+        "fail if one of them has a leader or a newer log; use the flag only after a permanent "
+        "loss of quorum."
+    )
 
 
 def _check_member_data(
@@ -641,11 +706,18 @@ def _check_member_data(
     found = datadir_status.read_status(files, settings.data_dir, settings.wal_dir)
     recovered = found.recovered
     own, cluster = (format_id(i) for i in recovered.identity)
-    yield ok(
+    summary = (
         f"{paths.data} belongs to member {own} of cluster {cluster}, at commit index "
         f"{recovered.hard_state.commit}; {found.segments} log segments, {found.snapshots} "
-        "snapshots. The member will restart from this data and ignore the bootstrap flags."
+        "snapshots."
     )
+    if settings.force_new_cluster:
+        yield ok(summary)
+        yield warning(_describe_forced_start(files, paths))
+    else:
+        yield ok(
+            f"{summary} The member will restart from this data and ignore the bootstrap flags."
+        )
     # These problems are in files that a start does not need, such as old snapshots.
     for text in found.problems:
         yield warning(f"The member can start, but a file is corrupt: {text}.")

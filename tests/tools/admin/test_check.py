@@ -190,6 +190,21 @@ def test_problematic_url_and_cluster_flags_are_reported(place, flags, severity, 
     assert len(re.findall(pattern.replace("PEER", place.peer), "\n".join(found))) == 1, found
 
 
+@pytest.mark.parametrize(
+    ("listen", "advertise", "warns"),
+    [("127.0.0.1", "192.0.2.7", 2), ("127.0.0.1", "localhost", 0), ("0.0.0.0", "192.0.2.7", 0)],
+)
+def test_listening_only_on_localhost_warns_of_another_advertised_address(listen, advertise, warns):
+    settings = parsed(
+        f"--listen-client-urls=http://{listen}:1",
+        f"--advertise-client-urls=http://{advertise}:1",
+        f"--listen-peer-urls=http://{listen}:2",
+        f"--initial-advertise-peer-urls=http://{advertise}:2",
+    )
+    found = _texts(WARNING, check._check_advertised_urls(settings))
+    assert sum("listens only on localhost" in text for text in found) == warns
+
+
 def test_address_in_use_is_an_error(place):
     with socket.create_server(("127.0.0.1", int(place.peer.rpartition(":")[2]))):
         text = _only_finding(ERROR, _examine(place), "Cannot listen on")
@@ -375,6 +390,47 @@ def test_v3_without_a_decision_on_compaction_is_a_warning(place):
 def test_v2_keys_are_a_warning_if_v2_is_disabled(place):
     place.create_member(Request(Op.SET, b"/k", b"v"))
     _only_finding(WARNING, _examine(place, "--enable-v3", "--enable-v2=false"), "served despite")
+
+
+def test_force_new_cluster_needs_data_and_is_not_an_ordinary_restart(place):
+    _only_finding(ERROR, _examine(place, "--force-new-cluster"), "contains no member data")
+    place.create_member()
+    found = _examine(place, "--force-new-cluster")
+    _only_finding(WARNING, found, "will remove all other members")
+    assert _texts(ERROR, found) == []
+    assert "will restart" not in str(found)
+    (place.data / "member/forced").touch()
+    _only_finding(WARNING, _examine(place, "--force-new-cluster"), "will remove no member")
+
+
+@pytest.mark.parametrize("link", ["mount", "mount/data", "mount/data/member/snap", "wal"])
+def test_link_is_an_error_only_while_it_dangles(place, tmp_path, link):
+    place.data, flag = tmp_path / "mount/data", f"--wal-dir={tmp_path}/wal"
+    (tmp_path / link).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / link).symlink_to(tmp_path / "disk")
+    _only_finding(ERROR, _examine(place, flag), f"{link} is a symbolic link")
+    (tmp_path / "disk").mkdir()
+    assert _texts(ERROR, _examine(place, flag)) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "severity"), [("", ERROR), ("lock", ERROR), ("wal", ERROR), ("snap", WARNING)]
+)
+def test_unwritable_member_file_is_an_error_if_a_start_needs_it(place, monkeypatch, name, severity):
+    place.create_member()
+    denied = str(place.data / "member" / name)
+    # No file mode denies access to root.
+    monkeypatch.setattr(os, "access", lambda path, *_, **__: path != denied)
+    found = _examine(place)
+    _only_finding(severity, found, f"to {denied};")
+    assert len(_texts(ERROR, found)) == (severity is ERROR)
+
+
+def test_unwritable_member_directory_without_data_is_an_error(place, monkeypatch):
+    (place.data / "member").mkdir(parents=True)
+    assert _texts(ERROR, _examine(place)) == []
+    monkeypatch.setattr(os, "access", lambda path, *_, **__: not path.endswith("/member/"))
+    _only_finding(ERROR, _examine(place), "Cannot create a member in")
 
 
 def test_locked_data_directory_is_an_error(place):
