@@ -51,7 +51,8 @@ def with_data_dir(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | Fore
     return ForeignData(str(error).replace(DATA_DIR, data_dir))
 
 
-def without_verify_hint(error: Corrupt) -> Corrupt:
+def without_verify_hint(error: Corrupt, data_dir: str = DATA_DIR) -> Corrupt:
     """Copy an error without the advice to run `kvraft verify`, for use by that command."""
-    advice = error.advice.replace(DAMAGED, REPLACE)
+    with_hint, without = DAMAGED.replace(DATA_DIR, data_dir), REPLACE.replace(DATA_DIR, data_dir)
+    advice = error.advice.replace(with_hint, without)
     return Corrupt(error.path, error.offset, error.reason, advice)

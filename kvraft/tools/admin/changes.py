@@ -435,6 +435,11 @@ class Listing:
             self._print(batch, [found for found in changes if found[0] > after])
             self._position = batch.last
         self._notes += [f"warning: {gap}" for gap in log.gaps(after, last)]
+        if log.last < log.last_request and last >= log.last:
+            self._notes.append(
+                f"omitted {format_span(log.last + 1, log.last_request)}, which this member has not "
+                "recorded as committed; if it is stopped, start it or try another member"
+            )
         return log
 
     def _find_limits(self, log: RetainedLog) -> tuple[int, int]:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
-from kvraft.core.storage import Identity, PosixFiles, Storage, datadir_status
+from kvraft.core.storage import Identity, PosixFiles, Storage, advice, datadir_status
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.storage.datadir import Paths
 from kvraft.errors import Corrupt, ForeignData
@@ -270,6 +270,8 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         Storage.exists(files, path, wal_dir)
     except ForeignData:
         return _verify_etcd(path, wal_dir)
+    except Corrupt as error:
+        raise advice.without_verify_hint(error, Paths.of(path, wal_dir).data) from error
     found = retry_on_corruption(lambda: datadir_status.read_status(files, path, wal_dir))
     state = open_directory(files, path, wal_dir)
     recovered, replica = state.recovered, state.replica

@@ -27,6 +27,7 @@ from kvraft.lib.http.message import (
     header_value,
 )
 from kvraft.lib.net.addresses import path_prefix
+from kvraft.lib.quoting import without_credentials
 
 if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile, Write
@@ -51,6 +52,8 @@ _OMISSIONS: Final = (
     ),
 )
 NO_QUORUM: Final = "no quorum"
+# A member that reports this may have the only copy of the data, which the backup then lacks.
+_MISMATCH: Final = re.compile("(cluster ID|history) mismatch")
 _log: Final = logging.getLogger(__name__)
 
 
@@ -111,6 +114,9 @@ def download(
             if written:
                 break
         else:
+            for reason in filter(_MISMATCH.search, reasons):
+                text = f"the backup is from {endpoint}, after skipping {reason}"
+                _log.warning("warning: %s", without_credentials(text))
             fields = connection.response.fields
             return state.info, [text for name, text in _OMISSIONS if header_value(fields, name)]
     raise DownloadFailed("; ".join(reasons))

@@ -48,6 +48,10 @@ def format_span(first: int, last: int) -> str:
     return f"raft index {first}" if first == last else f"raft index {first} to {last}"
 
 
+def is_stamp(entry: Entry) -> bool:
+    return entry.kind == EntryKind.NORMAL and op_of(entry.data) == Op.SYNC
+
+
 class Stamp(NamedTuple):
     """The latest time in the log, as of some entry."""
 

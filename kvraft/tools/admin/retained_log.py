@@ -35,6 +35,7 @@ from kvraft.tools.admin.entry_times import (
     Stamp,
     format_span,
     format_time,
+    is_stamp,
 )
 
 if TYPE_CHECKING:
@@ -65,7 +66,8 @@ class RetainedLog:
         self._machine = NoMachine()
         self._progress = progress
         progress(f"checking {data_dir}")
-        self.identity, self.last = self._read_end()
+        # If `last_request` is after `last`, the entries up to it are not known to be committed.
+        self.identity, self.last, self.last_request = self._read_end()
         # `remarks` describes the corrupt log segments and snapshots that were skipped.
         self.remarks: list[str] = []
         names = snapshots.snapshot_names(files.list_dir(self._paths.snap))
@@ -179,18 +181,21 @@ class RetainedLog:
         if not cutoff.next_index and time > datetime.now(UTC) + MAX_CLOCK_SKEW:
             raise NotRetained(f"--until is after the end of the log: {self.describe()}")
 
-    def _read_end(self) -> tuple[wal.Identity, int]:
-        """Validate the directory as a start would; return its ids and its commit index."""
+    def _read_end(self) -> tuple[wal.Identity, int, int]:
+        """Validate the directory as a start would; return its ids, `last` and `last_request`."""
         files, paths = self._files, self._paths
         found = datadir_status.read(files, paths.data, paths.wal, evict=True)
-        if found.hard_state.commit == last_index(found):
-            return found.identity, found.hard_state.commit
+        last = last_index(found)
+        if found.hard_state.commit == last:
+            return found.identity, last, last
         store = Store()
         if found.snapshot is not None:
             chunks = datadir_status.read_snapshot(files, paths.data, found.identity, found.snapshot)
             store = Store.restore(chunks)
         reader = partial(datadir_status.log_reader, files, paths.data, paths.wal)
-        return found.identity, committed_index(found, store, reader)
+        # An idle member does not record the commit of time stamps, so they do not count.
+        requests = (each.index for each in found.entries if not is_stamp(each))
+        return found.identity, committed_index(found, store, reader), max(requests, default=0)
 
     def _segments(self) -> list[wal.SegmentName]:
         return recover.consecutive_segments(

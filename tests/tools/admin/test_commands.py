@@ -18,6 +18,7 @@ import pytest
 from kvraft.core.auth.model import User, stored_user, user_record, user_record_json
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, encode_conf_change
 from kvraft.core.replica.replica import TIMED_OUT
+from kvraft.core.replica.staleness import MISMATCHES
 from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.event import Event
@@ -724,6 +725,27 @@ def test_suggested_command_backs_up_without_a_quorum(run, tmp_path, saved, monke
         failed = run("backup", "-C", stub.url, "-u", "root:secret", "--out", tmp_path / "y z")
         assert "secret" not in failed.err
         assert run(*suggested_command(failed)).code == 0
+
+
+@pytest.mark.parametrize("reason", [*MISMATCHES, TIMED_OUT])
+def test_backup_warns_only_if_a_skipped_member_has_other_data(
+    run, tmp_path, saved, server, caplog, reason
+):
+    server.act = sends(backup_response(saved.read_bytes()))
+    with Stub(lambda _: http_response(503, {"message": reason})) as skipped:
+        endpoints = f"http://root:secret@{skipped.host},http://root:secret@{server.host}"
+        assert run("backup", "--endpoint", endpoints, "--out", tmp_path / "y").code == 0
+    assert (f"{skipped.host}: 503: {reason}" in caplog.text) == (reason in MISMATCHES)
+    assert "secret" not in caplog.text
+
+
+def test_verify_without_the_log_does_not_advise_itself(run, tmp_path):
+    (tmp_path / "member").mkdir()
+    (tmp_path / "member/starts").touch()
+    failed = run("verify", tmp_path)
+    assert failed.code == 1
+    assert "mount its disk; If other members are running" in failed.err
+    assert "run kvraft verify" not in failed.err
 
 
 def test_progress_is_shown_on_a_terminal(run, tmp_path, saved, server, monkeypatch):

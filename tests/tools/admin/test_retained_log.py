@@ -177,6 +177,26 @@ def test_uncommitted_entries_and_a_torn_tail_are_left_out(tmp_path, until):
     assert until(last + 1).code == 1
 
 
+def test_log_says_that_it_omits_uncommitted_entries(tmp_path, run):
+    cluster = RecordedCluster(tmp_path / "data", 3)
+    last = cluster.v2(Op.SET, b"/a")
+    cluster.isolate(1)
+    cluster.v2(Op.DELETE, b"/a")
+    cluster.storage.close()
+    assert f"omitted raft index {last + 1}" in run("log", cluster.path).err
+    assert "omitted" not in run("log", cluster.path, "--until", last - 1).err
+
+
+def test_log_does_not_mention_an_uncommitted_time_stamp(tmp_path, run):
+    cluster = RecordedCluster(tmp_path / "data", 3)
+    last = cluster.v2(Op.SET, b"/a")
+    cluster.isolate(1)
+    cluster.v2(Op.SYNC, b"")
+    cluster.storage.close()
+    assert cluster[1].core.log.last > last
+    assert "omitted" not in run("log", cluster.path).err
+
+
 def test_both_sides_of_a_received_snapshot_are_replayed_and_the_gap_is_named(tmp_path, until, run):
     cluster = RecordedCluster(tmp_path / "data", 3, digests=True, others=[tmp_path / "other"])
     earlier = cluster.v2(Op.SET, b"/earlier")
