@@ -17,8 +17,10 @@ import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from jepsen_like.base import SECOND_NS
 from jepsen_like.campaign.convergence import Convergence, SharedState
 from jepsen_like.campaign.staleness import MAX_SAMPLED, StalenessSampler
+from jepsen_like.check.ttls import ETCD_LATE_NS
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
@@ -95,6 +97,8 @@ class TestRun:
             self.watchers_follow,
             resuming_streams=not self._foreign,
         )
+        if self._foreign:
+            self.context = self.context._replace(late_s=ETCD_LATE_NS / SECOND_NS)
         self.load = Load(self.context, f"{self._seed()}/load")
         self.build = ""
         """The build that the members have reported."""

@@ -17,7 +17,7 @@ from jepsen_like.check.registers import search_registers
 from jepsen_like.check.replay import check_converged, check_final_state, check_real_time, replay
 from jepsen_like.check.responses import check_local_reads, check_reads
 from jepsen_like.check.result import CheckResult, Verdict
-from jepsen_like.check.ttls import check_expiries, check_overdue
+from jepsen_like.check.ttls import ETCD_LATE_NS, LATE_NS, check_expiries, check_overdue
 from jepsen_like.check.watches import check_watches
 
 if TYPE_CHECKING:
@@ -149,10 +149,11 @@ class _HistoryChecker:
 
     def _expiry(self) -> str:
         explained, model, evidence = self._explanation(), self._replayed(), self._evidence
-        latest_ns = check_expiries(explained, model, evidence.moments, evidence.skew_ns)
+        limit_ns = ETCD_LATE_NS if evidence.server == "etcd" else LATE_NS
+        latest_ns = check_expiries(explained, model, evidence.moments, evidence.skew_ns, limit_ns)
         if evidence.finals:
             final_ns = min(final.at_ns for final in evidence.finals)
-            check_overdue(explained, model, final_ns, evidence.skew_ns)
+            check_overdue(explained, model, final_ns, evidence.skew_ns, limit_ns)
         return f"{len(explained.expiries)} expiries, the latest by {latest_ns / SECOND_NS:.1f} s"
 
     def _final_state(self) -> str:

@@ -147,7 +147,7 @@ class Evidence:
     """
 
     server: str = "kvraft"
-    """The server under test; informational only."""
+    """The server under test. The keys of "etcd" may expire later than those of any other."""
     command: str = ""
     """The command that recorded this history; informational only."""
     operations: list[Operation] = field(default_factory=list)

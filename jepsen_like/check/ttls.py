@@ -21,6 +21,9 @@ TTL_DRIFT: Final = 0.011
 TTL_SLACK_NS: Final = 450_000_000
 # a write that took long, one sync period, and a machine that does much else
 LATE_NS: Final = 4 * SECOND_NS
+# etcd promises no deadline for an expiry, and its one-shot watches lag far behind on a busy
+# machine. So this limit only detects a key that never expires.
+ETCD_LATE_NS: Final = 120 * SECOND_NS
 # A leader is expected to expire keys again within this time after a fault.
 RECOVERY_NS: Final = 10 * SECOND_NS
 
@@ -74,7 +77,7 @@ def check_expired(agreed: CommittedLog, paths: Iterable[bytes]) -> None:
 
 
 def check_expiries(
-    explanation: Explanation, model: Model, moments: Sequence[Moment], skew_ns: int
+    explanation: Explanation, model: Model, moments: Sequence[Moment], skew_ns: int, limit_ns: int
 ) -> int:
     """Check expiries by the watchers' events, without the log; return the greatest lateness.
 
@@ -97,7 +100,7 @@ def check_expiries(
         if setter.outcome is Outcome.OK and not _disturbed(moments, setter, seen.at_ns):
             late_ns = -early_ns - (setter.ended_ns - setter.invoked_ns)
             latest_ns = max(latest_ns, late_ns)
-            if late_ns > LATE_NS + skew_ns:
+            if late_ns > limit_ns + skew_ns:
                 raise Violation(
                     f"expired {late_ns / SECOND_NS:.3f} s late, with no active fault: "
                     f"{setter.describe()}"
@@ -126,7 +129,9 @@ def _disturbed(moments: Sequence[Moment], setter: Operation, until_ns: int) -> b
     return any(one.from_ns <= until_ns and from_ns <= one.until_ns for one in moments)
 
 
-def check_overdue(explanation: Explanation, model: Model, final_ns: int, skew_ns: int) -> None:
+def check_overdue(
+    explanation: Explanation, model: Model, final_ns: int, skew_ns: int, limit_ns: int
+) -> None:
     """Check that no expired key remains after the final period without faults."""
     setters = _setters(explanation)
     for path, node in model.nodes.items():
@@ -134,7 +139,7 @@ def check_overdue(explanation: Explanation, model: Model, final_ns: int, skew_ns
         if setter is None or setter.outcome is not Outcome.OK:
             continue
         overdue_ns = final_ns - node.expiration_ns - (setter.ended_ns - setter.invoked_ns)
-        if overdue_ns > LATE_NS + skew_ns:
+        if overdue_ns > limit_ns + skew_ns:
             raise Violation(
                 f"should have expired {overdue_ns / SECOND_NS:.3f} s ago, but still exists: "
                 f"{setter.describe()}"

@@ -227,7 +227,8 @@ class V3Workload:
         try:
             for server in cluster.servers():
                 await self._retry(client, server, "Put", partial(self._put, KEYS[0]))
-            deadline, everything = Deadline(EXPIRY_LIMIT_S, RETRY_S), mvcc.RangeRequest(*ALL_KEYS)
+            deadline = Deadline(max(EXPIRY_LIMIT_S, self._context.late_s), RETRY_S)
+            everything = mvcc.RangeRequest(*ALL_KEYS)
             for server in cluster.servers():
                 read = partial(self._retry, client, server, "Range", lambda: everything)
                 while leased := [one for one in (await read()).kvs if one.lease]:

@@ -62,14 +62,24 @@ def _without_headers_of_cut_responses(history: V3History) -> V3History:
     return replace(history, watches=watches)
 
 
+def _without_renewals(history: V3History) -> V3History:
+    """Renewals bypass the log, so a stalled leader can lose them or revoke a renewed lease.
+
+    See https://github.com/etcd-io/etcd/issues/15247. The TTL of the grant is still checked.
+    """
+    return replace(history, calls=[one for one in history.calls if one.method != "LeaseKeepAlive"])
+
+
 # Of etcd 3.4.23.
 DEFECTS: Final[dict[str, Defect]] = {
     "early progress notification": _without_progress,
     "deletion lost in compaction": _without_watches_from_compactions,
     "header ahead of events": _without_headers_of_cut_responses,
+    "lost lease renewal": _without_renewals,
 }
 # Of etcd 3.5.16, which has fixed the first two.
 DEFECTS_35: Final[dict[str, Defect]] = {
     "stale progress notification": _without_stale_progress,
     "header ahead of events": _without_headers_of_cut_responses,
+    "lost lease renewal": _without_renewals,
 }

@@ -10,13 +10,17 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.__main__ import main
+from jepsen_like.base import SECOND_NS
 from jepsen_like.campaign import experiment
 from jepsen_like.campaign.control import command
 from jepsen_like.campaign.control.command import STALE_KEYS
 from jepsen_like.campaign.experiment import Result
 from jepsen_like.campaign.idle_cost import ProcessUsage, growth
+from jepsen_like.check import v3_checkers
 from jepsen_like.check.result import Verdict
+from jepsen_like.check.v3_history import V3History
 from jepsen_like.cluster import etcd35
+from kvraft.core.mvcc.messages import LeaseGrantRequest, LeaseRef, LeaseResponse
 
 
 @pytest.mark.parametrize(
@@ -56,6 +60,19 @@ def test_a_daemon_that_grows_fails_the_run_and_its_files_are_kept(
     assert any(tmp_path.iterdir()) == bool(status)
 
 
+@pytest.mark.parametrize("server", command.SERVERS)
+def test_only_etcd_may_lose_the_renewal_of_a_lease(server: str) -> None:
+    history, response = V3History(), LeaseResponse(id=1, ttl=10)
+    renewed_ns, gone_ns = 9 * SECOND_NS, 11 * SECOND_NS
+    history.invoke("c", "LeaseGrant", LeaseGrantRequest(10, 1), 0).complete(0, response)
+    history.invoke("c", "LeaseKeepAlive", LeaseRef(1), renewed_ns).complete(renewed_ns, response)
+    history.invoke("c", "LeaseRevoke", LeaseRef(1), gone_ns).reject(gone_ns, "lease not found")
+    for tolerate in command.KNOWN_DEFECTS.get(command.SERVERS[server], {}).values():
+        history = tolerate(history)
+    failed = [one.checker for one in v3_checkers.check(history) if one.verdict != Verdict.PASSED]
+    assert failed == (["v3 leases"] if server == "kvraft" else [])
+
+
 def test_control_experiment_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
     monkeypatch.setattr(etcd35, "BIN", tmp_path)
     assert main(["control"]) == 2
@@ -64,7 +81,6 @@ def test_control_experiment_requires_etcd_35(monkeypatch, capsys, tmp_path) -> N
 
 @pytest.mark.slow
 @pytest.mark.etcd35
-@pytest.mark.timeout(300)
 def test_control_experiment_passes_on_real_kvraft_and_etcd(tmp_path: Path) -> None:
     """All checks pass on both servers; a short run may or may not observe a stale read."""
     file = tmp_path / "control.json"

@@ -74,7 +74,6 @@ def test_stage_directory_is_never_reused(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.realetcd
-@pytest.mark.timeout(240)
 def test_all_workloads_pass_on_real_etcd(tmp_path: Path, seed: int) -> None:
     stage = run_stage(Job(FakeFault(), 3, seed, LOAD_S, server=ETCD), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)

@@ -538,6 +538,21 @@ def test_each_anomaly_is_found_by_its_checker(name: str) -> None:
     assert words in found[checker].text
 
 
+@pytest.mark.parametrize(
+    ("server", "change", "verdict"),
+    [
+        ("kvraft", a_key_expires_late, Verdict.FAILED),
+        ("etcd", a_key_expires_late, Verdict.PASSED),
+        ("etcd", a_key_expires_early, Verdict.FAILED),
+    ],
+)
+def test_only_the_keys_of_etcd_may_expire_late(server: str, change: Anomaly, verdict: str) -> None:
+    evidence = records.load(CLEAN)
+    evidence.server = server
+    change(evidence)
+    assert {one.checker: one.verdict for one in check_history(evidence)}["expiry"] == verdict
+
+
 NEED_THE_MODEL = ("replay", "reads", "watches", "final state")
 
 
