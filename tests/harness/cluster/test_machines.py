@@ -13,7 +13,7 @@ def test_stale_cgroups_are_removed_unless_they_are_populated():
         pytest.skip(reason)
     groups = machines._groups() / f"kvraft-{os.getpid()}-cleanup"
     # No process has the ID 0, so these owners look like those of another PID namespace.
-    kept = {"kvraft-0-used/busy", "kvraft-0-used/idle", f"kvraft-{os.getpid()}-booting/idle"}
+    kept = {"kvraft-0-used/busy/idle", "kvraft-0-used/idle", f"kvraft-{os.getpid()}-booting/idle"}
     try:
         for name in (*kept, "kvraft-0-stale/idle"):
             (groups / name).mkdir(parents=True)
