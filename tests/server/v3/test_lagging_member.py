@@ -33,10 +33,15 @@ READS = [
 
 async def start_call(paused, method, request, **metadata):
     """Return the task of a call, once the call waits for the paused member to catch up."""
-    barriers = paused.member.running.replica._reads.waiting
-    before = len(barriers)
+
+    def count_barriers():
+        # The member's own periodic check of its quorum also uses a read barrier.
+        waiting = paused.member.running.replica._reads.waiting
+        return sum("confirm_quorum" not in repr(done) for _, done in waiting)
+
+    before = count_barriers()
     call = asyncio.create_task(paused.call(method, request, **metadata))
-    await until(lambda: call.done() or len(barriers) > before)
+    await until(lambda: call.done() or count_barriers() > before)
     assert not call.done(), f"{method} has responded from stale data"
     return call
 
