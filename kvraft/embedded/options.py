@@ -85,6 +85,7 @@ _REASONS: Final = (
     (("log", "debug"), "a node logs to the logger 'kvraft'; configure it with the logging module"),
     (("proxy", "max_behind", "discovery_fallback"), "a node is always a member, not a proxy"),
     (("config_file",), "a node reads no configuration file; pass its settings as arguments"),
+    (("peers",), "pass the names and peer URLs of all members to a Node as initial_cluster"),
     (("ca_file",), "it is deprecated; use trusted_ca_file and client_cert_auth"),
     (("peer_ca_file",), "it is deprecated; use peer_trusted_ca_file and peer_client_cert_auth"),
 )
@@ -104,9 +105,7 @@ def check_keywords(keywords: Collection[str], accepted: Collection[str]) -> None
             raise TypeError(f"{keyword}: {next(reasons, 'this flag does not apply here')}")
         from difflib import get_close_matches  # only for this error
 
-        # By its spelling, `peers` would suggest `peer_url`, which is the node's own address.
-        meant = "initial_cluster" if keyword == "peers" else keyword
-        hints = (f"; did you mean {match!r}?" for match in get_close_matches(meant, accepted, 1))
+        hints = (f"; did you mean {match!r}?" for match in get_close_matches(keyword, accepted, 1))
         raise TypeError(f"unexpected keyword argument {keyword!r}{next(hints, '')}")
 
 

@@ -37,7 +37,7 @@ def test_every_server_flag_is_accepted_or_deliberately_rejected():
     [
         (Node, {"peer_cert_fle": "x"}, "'peer_cert_fle'; did you mean 'peer_cert_file'"),
         (Node, {"state_machin": None}, "did you mean 'state_machine'"),
-        (Node, {"peers": [ANY]}, "'peers'; did you mean 'initial_cluster'"),
+        (Node, {"peers": [ANY]}, "^peers: .* initial_cluster"),
         (Node, {"log_level": "debug"}, "^log_level: .*logging module"),
         (Node, {"proxy": "on"}, "^proxy: a node is always a member"),
         (Node, {"auto_tls": True}, "^auto_tls: this flag does not apply"),
