@@ -82,7 +82,7 @@ class ObserverServer(ProxyServer):
         """
         super().__init__(settings, peer_urls, on_fatal)
         self._members = members
-        # Another cluster has sent the latest response from each of these client URLs.
+        # These client URLs have last reported another cluster's ID.
         self._foreign_endpoints: set[str] = set()
 
     async def _open_directory(self) -> None:
@@ -95,10 +95,7 @@ class ObserverServer(ProxyServer):
         else:
             self._director.refresh(self._members().client_urls)
 
-    async def _find_members(self, upstream: Pool) -> MemberUrls | None:
-        known = self._known_members()
-        if known is None:
-            return await super()._find_members(upstream)
+    async def _check_endpoints(self, upstream: Pool, known: MemberUrls) -> MemberUrls:
         self._foreign_endpoints.intersection_update(known.client_urls)
         await asyncio.gather(*(self._check_endpoint(upstream, url) for url in known.client_urls))
         return known._replace(client_urls=self._endpoints_in_log())
@@ -113,9 +110,9 @@ class ObserverServer(ProxyServer):
         with suppress(ConnectError, ConnectionLost):
             response = await get(upstream, url, "/v2/members", PROBE_TIMEOUT_S)
             reported = response.headers.get(CLUSTER_HEADER)
-            if reported in ("", own):
+            if reported == own:
                 self._foreign_endpoints.discard(url)
-            elif url not in self._foreign_endpoints:
+            elif reported and url not in self._foreign_endpoints:
                 self._foreign_endpoints.add(url)
                 _log.warning(
                     "not forwarding to %s: it belongs to cluster %s, not %s; remove the member"

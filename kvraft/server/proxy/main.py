@@ -326,9 +326,15 @@ class ProxyServer(Server):
 
     async def _find_members(self, upstream: Pool) -> MemberUrls | None:
         """Return the members' URLs; None if no peer sends a member list."""
+        if known := self._known_members():
+            return await self._check_endpoints(upstream, known)
         responses = await self._query_peers(upstream)
         self._cluster_ids = {found.cluster_id for found in responses.values() if found}
         return choose_members(responses) if responses else None
+
+    async def _check_endpoints(self, upstream: Pool, known: MemberUrls) -> MemberUrls:
+        """Return the known members; an observer omits the client URLs of another cluster."""
+        return known
 
     async def _query_peers(self, upstream: Pool) -> dict[str, MemberList | None]:
         """Request the member list from all peers at once; empty if no peer sends one."""
