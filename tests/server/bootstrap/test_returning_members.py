@@ -10,7 +10,7 @@ import pytest_asyncio
 import kvraft
 from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.lib.program.process import StartRefused
-from kvraft.server.bootstrap import admission, rendezvous
+from kvraft.server.bootstrap import admission, limits, rendezvous
 from kvraft.server.bootstrap.process_kind import RECEIPT_FILE, SEED_FILE
 from kvraft.server.lifecycle import start_member
 from tests.server.bootstrap.helpers import parsed, shown
@@ -85,6 +85,7 @@ class Pair:
         if method == "existing":
             a = await self.start_a(method)
             await a.wait_ready(TIMEOUT_S)
+            await until(lambda: a.running_member.member.cluster_version)
             async with a.client() as client:
                 await client.add_member([self.b_peer])
         starting = asyncio.create_task(self.start_b(method, kind))
@@ -115,6 +116,7 @@ def has_records_of_both(node):
 
 @pytest_asyncio.fixture
 async def pair(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "BOOTSTRAP_PROBE_S", TIMEOUT_S)
     monkeypatch.setattr(admission, "WITHDRAWAL_TIMEOUT_S", 0)
     monkeypatch.setattr(rendezvous, "QUIET_S", 0)
     monkeypatch.setattr(rendezvous, "POLL_PAUSE_S", 0.02)
