@@ -225,8 +225,12 @@ def test_upgrade_of_fleetd_from_0_7_changes_nothing_that_runs(tmp_path: Path) ->
 
 
 @pytest.mark.timeout(240)
-def test_upgrade_of_fleetd_from_0_14_restarts_no_unit(tmp_path: Path) -> None:
+def test_upgrade_of_fleetd_from_0_14_restarts_no_unit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Afterwards, old and new runners read each other's status, and new runners the old plans."""
+    # A runner would import this tree from the working directory.
+    monkeypatch.chdir(tmp_path)
     site = tmp_path / "site"
     released.unpack(site, released.RELEASES["0.14.0"])
     bound = "BindsTo=web.service\nAfter=web.service"

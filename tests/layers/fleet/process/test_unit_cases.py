@@ -16,6 +16,7 @@ import sys
 import tempfile
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -139,7 +140,8 @@ async def run_on_processes(case, backend, directory):
         if action == "touch":
             (directory / names[0]).touch()
         elif action == "lines":
-            while not have_lines(await results_on_processes(names[1:], backend), *names):  # noqa: ASYNC110
+            results = partial(results_on_processes, case.units, backend)
+            while not have_lines(await results(), *names):  # noqa: ASYNC110
                 await asyncio.sleep(PAUSE_S)
         elif action != "wait":
             for name in names:
