@@ -264,6 +264,10 @@ class PosixFiles:
         except OSError:
             return False
 
+    def is_link(self, path: str) -> bool:
+        """Whether the path is a symbolic link, even one whose target is missing."""
+        return os.path.islink(path)
+
     def may_write(self, path: str) -> bool:
         """Whether this process may create files in a directory."""
         return os.access(path, os.W_OK | os.X_OK, effective_ids=True)

@@ -624,7 +624,7 @@ def check_disk(
 def _dangling_links(files: PosixFiles, paths: Iterable[str]) -> list[str]:
     """Return the links that are in the way of the directories which a start would create."""
     missing = {directory for path in paths for directory in missing_dirs(files, path)}
-    return sorted(filter(os.path.islink, missing))
+    return sorted(filter(files.is_link, missing))
 
 
 def _nearest_existing(files: PosixFiles, path: str) -> str:
@@ -656,7 +656,7 @@ def _check_data_dir_content(
             with disk_errors(paths.member):
                 yield from _check_member_access(files, paths)
             yield from _check_member_data(files, settings, paths, peer_tls, is_running=bool(lock))
-        elif os.path.isdir(paths.member) and not files.may_append(paths.lock):
+        elif files.is_dir(paths.member) and not files.may_append(paths.lock):
             yield error(f"Cannot create a member in {paths.member}; {_ACCESS_ADVICE}.")
         elif not settings.force_new_cluster:
             yield ok(f"{paths.data} has no member data yet; a new member will be created.")
