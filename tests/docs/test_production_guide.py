@@ -214,14 +214,14 @@ def set_up_old_release(site):
 def upgrade(site, writer, release):
     site.offer(release)
     site.type("kvraft backup --out old.backup", ["saved old.backup: ..."])
+    site.type("apt install ./kvraft_*.deb", [])
     section = read_section("guide/operating.md", "Upgrading")
     assert f"apt install ./kvraft_{kvraft.__version__}-*.deb" in section
     leader = writer.request(site.machines[0], "GET", "/v2/members/leader")["name"]
     for machine in sorted(site.machines, key=lambda machine: machine.name == leader):
-        site.follow(section.replace("10.0.0.2", machine.address))
+        site.follow(section.replace("10.0.0.2", machine.address).replace("infra1", machine.name))
         expect_metric(site, machine, f'kvraft_info{{..."{kvraft.__version__}"...')
         writer.wait_for_round()
-    site.type("apt install ./kvraft_*.deb", [])
     site.type("kvraft --version", ["...", f"kvraft Version: {kvraft.__version__} ...", "..."])
     site.type("cp cluster/prometheus/* /etc/prometheus/", [])
     site.type(OLD_PUSH, [])
