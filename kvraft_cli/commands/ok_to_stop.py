@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -25,8 +26,12 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
 
-# The check has four steps, and each sends its requests concurrently. So it ends within 20 s.
-STEP_TIMEOUT_S: Final = 4.0
+# A URL that needs longer for the member list gets no further request. That can happen twice: at a
+# given URL, and then at an advertised one.
+LIST_TIMEOUT_S: Final = 4.0
+# These count from the start of the check. A busy member needs seconds for its first `/metrics`.
+COMMIT_DEADLINE_S: Final = 12.0
+REPORT_DEADLINE_S: Final = 16.0
 PROBE_KEY: Final = "/_kvraftctl-ok-to-stop"
 # A smaller entry could fit into the last block of a full disk.
 PROBE_BYTES: Final = 4096
@@ -82,6 +87,7 @@ class _Cluster:
     def __init__(self, pool: Pool, given: dict[str, str | None]) -> None:
         self._pool = pool
         self._given = given
+        self._began_s = time.monotonic()
         self._errors: dict[str, str] = {}  # by URL
 
     async def list_members(self) -> tuple[list[MemberRecord], list[str]]:
@@ -104,7 +110,8 @@ class _Cluster:
         return [url for url in lists if lists[url] == members]
 
     async def _member_lists(self, urls: Sequence[str]) -> dict[str, list[MemberRecord]]:
-        responses = await asyncio.gather(*(self._request(url, MEMBERS) for url in urls))
+        end_s = time.monotonic() + LIST_TIMEOUT_S
+        responses = await asyncio.gather(*(self._request(url, MEMBERS, end_s) for url in urls))
         return {
             url: sorted(map(member_of, listed))
             for url, response in zip(urls, responses, strict=True)
@@ -114,7 +121,8 @@ class _Cluster:
     async def commit_entry(self, urls: Sequence[str]) -> None:
         """Commit an entry that changes nothing. All URLs are tried, because some may hang."""
         path = f"{KEYS}{PROBE_KEY}?prevValue={secrets.token_hex(PROBE_BYTES // 2)}"
-        attempts = [asyncio.create_task(self._request(url, path, "DELETE")) for url in urls]
+        end_s = self._began_s + COMMIT_DEADLINE_S
+        attempts = [asyncio.create_task(self._request(url, path, end_s, "DELETE")) for url in urls]
         try:
             for attempt in asyncio.as_completed(attempts):
                 response = await attempt
@@ -126,14 +134,11 @@ class _Cluster:
         raise _Doubt(f"cannot commit a test write to {PROBE_KEY}: {self._describe_errors(urls)}")
 
     async def report(self, url: str) -> Report | None:
+        end_s = self._began_s + REPORT_DEADLINE_S
         # Consecutive requests share a connection, so a TCP load balancer keeps them together.
-        try:
-            async with asyncio.timeout(STEP_TIMEOUT_S):
-                stats = await self._request(url, "/v2/stats/self")
-                readiness = await self._request(url, "/readyz")
-                metrics = await self._request(url, "/metrics")
-        except TimeoutError:
-            return None
+        stats = await self._request(url, "/v2/stats/self", end_s)
+        readiness = await self._request(url, "/readyz", end_s)
+        metrics = await self._request(url, "/metrics", end_s)
         if not (stats and readiness and metrics):
             return None
         return parse_report(
@@ -143,11 +148,13 @@ class _Cluster:
             metrics.body.decode("utf-8", "replace"),
         )
 
-    async def _request(self, url: str, path: str, method: str = "GET") -> Response | None:
+    async def _request(
+        self, url: str, path: str, end_s: float, method: str = "GET"
+    ) -> Response | None:
         """Send a request, and record its error, if any."""
-        credentials = self._given.get(url)
+        credentials, timeout_s = self._given.get(url), end_s - time.monotonic()
         try:
-            response = await fetch(self._pool, url, path, STEP_TIMEOUT_S, method, credentials)
+            response = await fetch(self._pool, url, path, timeout_s, method, credentials)
         except FETCH_ERRORS as error:
             self._errors[url] = str(error)
             return None

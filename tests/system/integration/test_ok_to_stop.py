@@ -16,6 +16,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -24,9 +25,10 @@ from jepsen_like.cluster.members import call, wait_until
 from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.cluster.process_cluster import SmallDisks
 from kvraft.tools.init.main import main as init
+from tests.cli.conftest import kvraftctl
 from tests.server.webui.conftest import TIMEOUT_MS, visit
 from tests.system.integration.init_site import configure_members
-from tests.system.integration.support import TIMEOUT_FLAGS, kvraftctl, value_of
+from tests.system.integration.support import TIMEOUT_FLAGS, value_of
 
 pytestmark = [pytest.mark.linux, pytest.mark.timeout(600)]
 
@@ -48,7 +50,8 @@ class Site(ExitStack):
             f"infra{n}": self.network.host(n) if self.network else f"127.0.0.{n + 1}"
             for n in range(size)
         }
-        self.init(*map("=".join, self.hosts.items()), "--enable-v3", "--san=localhost")
+        named = map("=".join, self.hosts.items())
+        assert init([str(self.files), *named, "--enable-v3", "--san=localhost"]) == 0
         self.members = configure_members(self.files, self.hosts, directory)
         self.callback(self._kill_members)
         for number, member in enumerate(self.members):
@@ -65,8 +68,10 @@ class Site(ExitStack):
             "ETCDCTL_KEY": str(self.files / "admin/client.key"),
         }
 
-    def init(self, *words):
-        assert init([str(self.files), *words]) == 0
+    def omit_join(self):
+        """With --join, a new cluster waits for all its members, at their advertised URLs."""
+        for member in self.members:
+            del member.environment["ETCD_JOIN"]
 
     def running(self):
         return [member for member in self.members if member.process is not None]
@@ -86,15 +91,18 @@ class Site(ExitStack):
         return self.members
 
     def ctl(self, *words):
-        return kvraftctl(*words, environ=self.environ)
+        """Run a command in this process, so that its duration excludes the start of Python."""
+        with patch.dict("os.environ", self.environ):
+            return kvraftctl(*words)
 
     def may_stop(self, member):
         began_s = time.monotonic()
         done = self.ctl("cluster-health", "--ok-to-stop", member.name)
-        print(done.stdout)
+        self.reasons = done.out
+        print(done.out)
         assert time.monotonic() - began_s < 20
-        assert (done.returncode, done.stderr) in ((0, ""), (5, ""))
-        return done.returncode == 0
+        assert (done.code, done.err) in ((0, ""), (5, ""))
+        return done.code == 0
 
     def accepts_writes(self):
         """Write at all members at once. The value is larger than a log's preallocated space."""
@@ -156,16 +164,13 @@ def dead_and_frozen(site):
 
 
 def never_started(site):
-    # With --join, a new cluster waits for all its members.
-    for member in site.members:
-        del member.environment["ETCD_JOIN"]
+    site.omit_join()
     return site.start(-1)[-1:]
 
 
 def learner(site):
     *voters, last = site.members
-    for member in site.members:
-        del member.environment["ETCD_JOIN"]
+    site.omit_join()
     for member in voters:
         listed = member.environment["ETCD_INITIAL_CLUSTER"]
         member.environment["ETCD_INITIAL_CLUSTER"] = listed.rpartition(",")[0]
@@ -178,7 +183,7 @@ def learner(site):
     )
     last.environment["ETCD_INITIAL_CLUSTER_STATE"] = "existing"
     last.start()
-    wait_until("top names it", lambda: f"1 learner ({last.name})" in site.ctl("top").stdout)
+    wait_until("top names it", lambda: f"1 learner ({last.name})" in site.ctl("top").out)
     return []
 
 
@@ -226,6 +231,7 @@ def isolated(site):
 
 def localhost(site):
     """As on the first member's machine, every advertised URL reaches that member."""
+    site.omit_join()
     url = f"https://localhost:{site.members[0].ports[0]}"
     for member in site.members:
         member.environment["ETCD_ADVERTISE_CLIENT_URLS"] = url
@@ -295,11 +301,9 @@ def test_verdict_predicts_whether_writes_survive_the_stop(tmp_path, state, size,
             # A stall of a busy machine is a doubt, and thus a no.
             wait_until("a yes", lambda: site.may_stop(member))
         else:
-            assert not site.may_stop(member)
-            # After a stall, the check may have ended before its write revealed a failed disk.
-            while any(map(is_healthy, faulty)):
-                assert not site.may_stop(member)
+            wait_until("a no that no stall has caused", lambda: is_denied(site, member, faulty))
         if faulty:
+            assert not any(map(is_healthy, faulty))
             check_top(site, faulty)
             check_web_ui(site, faulty)
 
@@ -310,6 +314,13 @@ def test_verdict_predicts_whether_writes_survive_the_stop(tmp_path, state, size,
             assert not site.accepts_writes()
 
 
+def is_denied(site, member, faulty):
+    """Fail on any yes. Return whether the check has reached all members that work."""
+    assert not site.may_stop(member)
+    silent = set(re.findall(r"(\w+) does not report", site.reasons))
+    return "cannot" not in site.reasons and silent <= {each.name for each in faulty}
+
+
 def stop(member):
     if member.running:
         with getattr(member, "tracing", ExitStack()):
@@ -318,7 +329,7 @@ def stop(member):
 
 
 def check_top(site, faulty):
-    document = json.loads(site.ctl(*TIMEOUT_FLAGS, "top", "--json", "--interval=0.1").stdout)
+    document = json.loads(site.ctl(*TIMEOUT_FLAGS, "top", "--json", "--interval=0.1").out)
     assert document["summary"].startswith(f"{len(site.members)} members")
     states = {row["name"]: row["state"] for row in document["members"]}
     for member in faulty:
@@ -345,14 +356,14 @@ def check_web_ui(site, faulty):
 def test_verdict_needs_the_password_and_changes_no_index(tmp_path):
     with Site(tmp_path, 3) as site:
         leader = site.start()[0]
-        assert site.ctl(*TIMEOUT_FLAGS, "-u", "root:pw", "auth", "setup").returncode == 0
+        assert site.ctl(*TIMEOUT_FLAGS, "-u", "root:pw", "auth", "setup").code == 0
         assert not site.may_stop(leader)
         site.environ["ETCDCTL_USER"] = "root:pw"
         # The error ends with the store's index.
-        before = site.ctl(*TIMEOUT_FLAGS, "get", "-q", "/missing").stderr
+        before = site.ctl(*TIMEOUT_FLAGS, "get", "-q", "/missing").err
         wait_until("a yes", lambda: site.may_stop(leader))
         assert "Key not found" in before
-        assert site.ctl(*TIMEOUT_FLAGS, "get", "-q", "/missing").stderr == before
+        assert site.ctl(*TIMEOUT_FLAGS, "get", "-q", "/missing").err == before
 
 
 # --- the guide's rolling restart ------------------------------------------------------------
