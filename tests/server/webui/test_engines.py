@@ -10,10 +10,11 @@ from tests.server.webui.webdriver import firefox, webkit
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux, pytest.mark.timeout(600)]
 
-# Timers fire in order, so a reload by retry.js would precede this result, however slow the machine.
-NAVIGATION_TYPE = """
-  const [navigation] = performance.getEntriesByType("navigation");
-  return new Promise((resolve) => setTimeout(resolve, 2000, navigation.type));
+# This outlasts the timer of retry.js. A reload that has begun by then changes the result.
+IS_FIRST_LOAD = "return new Promise((done) => setTimeout(() => done(window.isFirstLoad), 2000))"
+WATCH_FOR_RELOAD = """
+  window.isFirstLoad = performance.getEntriesByType("navigation")[0].type === "navigate";
+  window.addEventListener("beforeunload", () => { window.isFirstLoad = false });
 """
 # A reconnection aborts the pending reads. This one has its headers, but its body never ends.
 IS_ABORTED_READ_IGNORED = """
@@ -43,7 +44,7 @@ def test_the_page_loads_once_follows_a_change_and_saves_an_edit(start, cluster, 
     client.set("/a", "first")
     with start(tmp_path) as browser:
         browser.visit(f"{cluster.urls[0]}/ui/#/a")
-        assert browser.run(NAVIGATION_TYPE) == "navigate"
+        browser.run(WATCH_FOR_RELOAD)
         browser.wait_for("//*[@id='value'][.='first']")
 
         client.set("/a", "live")
@@ -56,4 +57,4 @@ def test_the_page_loads_once_follows_a_change_and_saves_an_edit(start, cluster, 
         assert client.get("/a").node.value == "live and edited"
 
         assert browser.run(IS_ABORTED_READ_IGNORED) is True
-        assert browser.run(NAVIGATION_TYPE) == "navigate"
+        assert browser.run(IS_FIRST_LOAD) is True
