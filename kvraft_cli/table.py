@@ -211,7 +211,8 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
     Command(
         "cluster-health",
         "health:run",
-        "check the health of every member",
+        # The list of options must stay etcdctl's, so the summary names ours.
+        "check every member; --ok-to-stop NAME checks whether one may stop",
         _NO_ARGUMENTS,
         (
             Flag(("forever",), BOOL, "repeat the check every 10 seconds", unlisted=("f",)),
@@ -219,6 +220,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
                 ("ok-to-stop",),
                 STRING,
                 "exit with 0 if the member with this name or ID may stop, otherwise with 5",
+                hidden=True,
             ),
         ),
     ),
