@@ -1,3 +1,5 @@
+"""Fixtures of the tests that could damage the machine."""
+
 import pytest
 
 from tests.tools.lab.throwaway import throwaway_root
