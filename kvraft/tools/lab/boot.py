@@ -18,6 +18,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Mapping
 from typing import Final
 
 from kvraft.errors import CallerError
@@ -43,12 +44,13 @@ _READINESS_CHECKS: Final = {
 }
 
 
-def write_first_boot_files(host: Host) -> None:
-    """Write the files that a host has at its first boot."""
+def write_first_boot_files(host: Host, addresses: Mapping[str, str]) -> None:
+    """Write the files that a host has at its first boot; `addresses` has the hosts by name."""
+    named = {"localhost": "127.0.0.1", **addresses}
     files = {
         "/etc/hostname": f"{host.name}\n",
         "/etc/machine-id": f"{_machine_id(host)}\n",
-        "/etc/hosts": f"127.0.0.1 localhost\n{host.address} {host.name}\n",
+        "/etc/hosts": "".join(f"{address} {name}\n" for name, address in named.items()),
         _CLOUD_CONFIG_PATH: host.document,
     }
     for path, text in files.items():
@@ -150,7 +152,7 @@ def main() -> None:
                 programs.install(ROOT, {programs.ROOT_VARIABLE: "", **addresses})
         # Write these files only once, so that the user's later edits take effect at the next boot.
         if is_new:
-            write_first_boot_files(host)
+            write_first_boot_files(host, config["addresses"])
         if not ROOT:
             set_up_network()
         os.environ |= {

@@ -139,8 +139,11 @@ class SshServer:
 class HostProcess:
     """The init process of one host, as the supervisor controls it."""
 
-    def __init__(self, host: Host, url: str, isolation: Isolation) -> None:
+    def __init__(
+        self, host: Host, url: str, isolation: Isolation, all_hosts: Sequence[Host] = ()
+    ) -> None:
         self.host = host
+        self._addresses = {each.name: each.address for each in all_hosts}
         # Clients outside the lab reach this host's store at `url`.
         self.url = url
         self.disk = f"{isolation.directory}/{_HOSTS_DIR}/{host.name}"
@@ -178,7 +181,8 @@ class HostProcess:
             env={**os.environ, ROOT_VARIABLE: self.root},
         )
         assert process.stdin is not None and process.stdout is not None
-        process.stdin.write(json.dumps({"host": self.host, "disk": self.disk}).encode())
+        config = {"host": self.host, "disk": self.disk, "addresses": self._addresses}
+        process.stdin.write(json.dumps(config).encode())
         process.stdin.close()
         line = await process.stdout.readline()
         if self._process is process and line.decode().strip() == DISK_READY:
@@ -354,7 +358,7 @@ async def run(config: dict[str, Any], isolation: Isolation) -> None:
         # Without namespaces, the hosts share all ports, so each must bind only its own address.
         if isolation.is_shared:
             document = document.replace("0.0.0.0", host.address)
-        machines.append(HostProcess(host._replace(document=document), url, isolation))
+        machines.append(HostProcess(host._replace(document=document), url, isolation, hosts))
         await forward(socket.socket(fileno=descriptor), host.address, CLIENT_PORTS, outside)
     supervisor = Supervisor(machines, token.strip(), isolation)
     ssh = asyncio.create_task(SshServer(f"{isolation.directory}/ssh", supervisor.find).run())

@@ -56,6 +56,14 @@ def test_enter_opens_an_interactive_shell(root, user, namespaces):
             os.close(terminal)
 
 
+def test_hosts_reach_each_other_by_name(root):
+    lab = Lab(root)
+    lab.run(*lab.up_arguments("#cloud-config\n"), "--workers", "1")
+    assert (
+        lab.sh("ssh worker1 ssh central1 hostname; ssh worker1 hostname") == "central1\nworker1\n"
+    )
+
+
 def test_detached_container_and_enable_now_work_in_a_script(root):
     lab = Lab(root)
     lab.up()
