@@ -62,7 +62,8 @@ class Bridge(NamedTuple):
         ip(
             "link set lo up",
             f"addr add {address}/{self.prefix_bits} dev eth0",
-            "link set eth0 up",
+            # A fixed MAC address keeps the neighbors' ARP caches valid after a restart.
+            f"link set eth0 address 02:42:{socket.inet_aton(address).hex(':')} up",
             f"route add default via {self.address}",
             namespace=namespace,
         )

@@ -56,12 +56,17 @@ def test_enter_opens_an_interactive_shell(root, user, namespaces):
             os.close(terminal)
 
 
-def test_hosts_reach_each_other_by_name(root):
+def test_hosts_reach_each_other_by_name_and_after_a_restart(root):
     lab = Lab(root)
     lab.run(*lab.up_arguments("#cloud-config\n"), "--workers", "1")
     assert (
         lab.sh("ssh worker1 ssh central1 hostname; ssh worker1 hostname") == "central1\nworker1\n"
     )
+    read_mac = "ssh worker1 cat /sys/class/net/eth0/address"
+    before = lab.sh(read_mac)
+    lab.run("kill", "worker1")
+    lab.run("start", "worker1")
+    assert lab.sh(read_mac) == before
 
 
 def test_detached_container_and_enable_now_work_in_a_script(root):
