@@ -161,7 +161,9 @@ def main() -> None:
             # The commands on a disk from 0.9.0 do not set these themselves.
             **addresses,
         }
-        print(DISK_READY, flush=True)
+        # A supervisor from before 0.15.0 can outlive an upgrade, and reads only the result.
+        if config.get("report_disk"):
+            print(DISK_READY, flush=True)
         start_units()
         broken, problem = wait_for_units(), ""
     except (CallerError, OSError) as failed:

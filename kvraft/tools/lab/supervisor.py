@@ -181,7 +181,12 @@ class HostProcess:
             env={**os.environ, ROOT_VARIABLE: self.root},
         )
         assert process.stdin is not None and process.stdout is not None
-        config = {"host": self.host, "disk": self.disk, "addresses": self._addresses}
+        config = {
+            "host": self.host,
+            "disk": self.disk,
+            "addresses": self._addresses,
+            "report_disk": True,
+        }
         process.stdin.write(json.dumps(config).encode())
         process.stdin.close()
         line = await process.stdout.readline()
