@@ -206,7 +206,7 @@ def describe_error(error: Exception, user_option: str = "--username") -> str:
 def describe_rejection(status: int, body: bytes) -> str:
     """Describe an error response of the v2 API."""
     if status == 401:
-        return "status 401; pass a user with write permission: --username NAME[:PASSWORD]"
+        return "status 401; check the password, or pass a --username with write permission"
     document = object_of(body)
     parts = f"status {status}", text_of(document, "message"), text_of(document, "cause")
     return ": ".join(filter(None, parts))

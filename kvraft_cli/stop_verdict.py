@@ -95,5 +95,5 @@ def _problem(member: MemberRecord, reports: Sequence[Report]) -> str:
         return "has never started, or has no client URL"
     return (
         f"does not report its status at {', '.join(member.client_urls)}; "
-        "start it, or add its URL to --endpoints"
+        "check that kvraft runs there, or add another URL of it to --endpoints"
     )

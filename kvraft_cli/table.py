@@ -218,7 +218,8 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
             Flag(("forever",), BOOL, "repeat the check every 10 seconds", unlisted=("f",)),
             Flag(
                 ("ok-to-stop",),
-                STRING,
+                # A repeated option must be rejected; as a string, only its last name would count.
+                LIST,
                 "exit with 0 if the member with this name or ID may stop, otherwise with 5",
                 hidden=True,
             ),

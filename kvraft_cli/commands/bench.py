@@ -186,7 +186,8 @@ async def _urls_of_store(context: Context, client: Client, pool: Pool, prefix: s
         path = f"{key_target(key)}?quorum=true"
         try:
             response = await fetch(pool, url, path, CONNECT_TIMEOUT_S, "GET", credentials)
-        except FETCH_ERRORS:
+        except FETCH_ERRORS as error:
+            context.warn(f"skipping {url}: {error}")
             return False
         if response.status == 404:
             context.warn(f"skipping {url}, because it does not serve this store's keys")

@@ -47,13 +47,13 @@ _CHECK_INTERVAL_S: Final = 10
 
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    if "ok-to-stop" in flags.given:
-        if not flags.text("ok-to-stop") or arguments or flags.boolean("forever"):
+    if names := flags.items("ok-to-stop"):
+        if len(names) > 1 or not names[0] or arguments or flags.boolean("forever"):
             text = "--ok-to-stop needs exactly one member's name or ID, and excludes --forever\n"
             raise Failure(text, BAD_ARGUMENTS)
         from kvraft_cli.commands import ok_to_stop  # slow to load
 
-        return ok_to_stop.run(context, flags.text("ok-to-stop"))
+        return ok_to_stop.run(context, names[0])
     try:
         session = context.session(synchronised=False)
         found = list_members(session, limited=False)

@@ -131,7 +131,10 @@ class _Cluster:
         finally:
             for task in attempts:
                 task.cancel()
-        raise _Doubt(f"cannot commit a test write to {PROBE_KEY}: {self._describe_errors(urls)}")
+        raise _Doubt(
+            f"cannot commit a test write to {PROBE_KEY}, which needs a quorum and the v2 API: "
+            + self._describe_errors(urls)
+        )
 
     async def report(self, url: str) -> Report | None:
         end_s = self._began_s + REPORT_DEADLINE_S

@@ -19,6 +19,7 @@ from kvraft_cli.load_generator import (
     run_watch,
 )
 from tests.cli.conftest import interrupt, kvraftctl
+from tests.support.sockets import closed_url
 
 
 def test_percentiles_and_histogram_are_computed_from_latencies():
@@ -105,6 +106,15 @@ def test_ctrl_c_removes_the_keys(start_member):
     thread.join()
     assert ran.code == 130
     assert member.keys() == {}
+
+
+@pytest.mark.ci
+def test_bench_names_an_endpoint_that_it_skips():
+    dead, words = closed_url(), ("bench", "--kinds=put", "--seconds=0.1", "--keys=1")
+    with SyncNode(client_url="http://127.0.0.1:0") as node:
+        ran = kvraftctl("--endpoints", f"{node.client_url},{dead}", *words)
+    assert ran.code == 0
+    assert re.findall(r"skipping (\S+):", ran.err) == [dead]
 
 
 @pytest.mark.ci

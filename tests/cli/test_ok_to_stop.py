@@ -59,6 +59,7 @@ A_AGAIN = {"/c/metrics": (200, metrics("a"))}
         ({"/b/v2/members": OTHER_LIST}, "lists other members"),
         ({"/v2/members": (200, {"members": [{"id": i, "name": "ma"} for i in "ab"]})}, "an ID"),
         ({PROBE: (401, {"errorCode": 110})}, "--username"),
+        ({PROBE: (500, {"errorCode": 300})}, "needs a quorum"),
         ({PROBE: (404, {"message": "the v2 keys are disabled"})}, "are disabled"),
         # Another store at an advertised URL must not receive the write.
         ({"/c/v2/members": OTHER_LIST, f"/a{PROBE}": None, f"/b{PROBE}": None}, "cannot commit"),
@@ -85,7 +86,7 @@ def test_five_members_need_three_that_are_all_connected(cuts, code):
     assert check(changes, "abcde")[0].code == code
 
 
-@pytest.mark.parametrize("words", [("",), ("a", "b"), ("a", "--forever")])
+@pytest.mark.parametrize("words", [("",), ("a", "b"), ("a", "--ok-to-stop=b"), ("a", "--forever")])
 def test_anything_but_one_name_is_a_usage_error(words):
     ran = kvraftctl("--endpoints", closed_url(), "cluster-health", "--ok-to-stop", *words)
     assert (ran.code, ran.out) == (1, "")
