@@ -323,8 +323,8 @@ def is_denied(site, member, faulty):
 
 def stop(member):
     if member.running:
-        with getattr(member, "tracing", ExitStack()):
-            member.process.kill()
+        # strace can hang if it detaches from a process that has been killed.
+        getattr(member, "tracing", ExitStack()).close()
         member.kill()
 
 
