@@ -292,6 +292,16 @@ async def test_recipe_keeps_its_promise(kind, check):
         await check(site, printed(MARKERS[check]))
 
 
+async def test_error_of_a_job_ends_the_worker_and_keeps_the_job(kind):
+    async with site_of(kind) as site:
+        copy = site.copies[0]
+        await copy.create_in_order("/jobs", "/missing")
+        work = copy.function(printed(MARKERS[at_least_once]), "work")
+        with pytest.raises(kvraft.KeyNotFound, match="/missing"):
+            await asyncio.wait_for(work(copy.get), 30)
+        assert len((await site.read("/jobs")).nodes) == 1
+
+
 # The manual of 0.14.0 had this claim, and advised: "If it has your value, the write was applied".
 SHARED_VALUE = """
 async with client.claim("/roles/scheduler", "host-1", ttl=10):
