@@ -19,6 +19,7 @@ from kvraft.core.ids import format_id
 from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.core.replica.reads import FIRST_TERM
 from kvraft.core.storage import PosixFiles, Recovered, Storage
 from kvraft.core.storage.datadir import Paths, next_start, purge_stopped
 from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
@@ -55,6 +56,11 @@ START_RETRY_S: Final = 5
 _NOTHING_TO_FORCE = (
     "cannot use --force-new-cluster: %s contains no member data; set --data-dir to the directory"
     " of the surviving member, or restore a backup (see kvraft restore --help)"
+)
+_UNUSED_LOG = (
+    "member %s has already been bootstrapped, but the data in %s precedes its first election; mount"
+    " its disk, correct --data-dir or, if the data is lost, replace the member (see"
+    " docs/members.md)"
 )
 _LEFTOVER_FLAG = (
     "ignoring --force-new-cluster: it was already set before the other members were added or"
@@ -197,6 +203,8 @@ async def reconcile(
         known_members = await running_cluster.members_to_dial(
             cluster, settings.name, recovered.identity.cluster_id, context
         )
+    elif recovered.snapshot is None and recovered.hard_state.term == FIRST_TERM:
+        await _require_never_run(settings, recovered, store, context)
     # After the forced entries: a crash in between only makes a single member force again.
     opened.storage.set_forced(settings.force_new_cluster)
     if await _has_moved(settings, recovered, store, known_members, context) and settings.join:
@@ -214,6 +222,24 @@ async def reconcile(
         _warn_about_unlisted_members(settings, recovered, store)
     opened = opened._replace(recovered=recovered, known_members=known_members, follow_up=follow_up)
     return _with_own_urls(settings, opened)
+
+
+async def _require_never_run(
+    settings: ServerSettings, recovered: Recovered, store: Store, context: ContextSource
+) -> None:
+    """Refuse a log that precedes the first election, if the member has since run on other data.
+
+    Such a log remains beneath a disk that was mounted while the member waited for its peers.
+    """
+    from kvraft.server.bootstrap.replay import latest_members
+    from kvraft.server.bootstrap.running_cluster import query_all
+
+    own_id = recovered.identity.member_id
+    members = latest_members(recovered, store)
+    others = [url for one in members if one.id != own_id for url in one.peer_urls]
+    views = await query_all(others, limits.BOOTSTRAP_PROBE_S, context)
+    if any(view.has_run(own_id, in_memory=settings.in_memory) for view in views):
+        raise start_refused(_UNUSED_LOG % (format_id(own_id), settings.data_dir))
 
 
 async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:

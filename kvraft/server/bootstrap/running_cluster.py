@@ -147,11 +147,11 @@ async def already_bootstrapped(
     in_memory: bool = False,
 ) -> RemoteCluster | None:
     """Return the response of a peer that has seen a member with this ID take part, if any."""
-    views = await _query_all(urls, timeout_s, context)
+    views = await query_all(urls, timeout_s, context)
     return next((view for view in views if view.has_seen(own_id, in_memory=in_memory)), None)
 
 
-async def _query_all(
+async def query_all(
     urls: Iterable[str], timeout_s: float, context: ContextSource | None
 ) -> list[RemoteCluster]:
     """Return the view of every peer that responds, because any single peer may lag.
@@ -186,7 +186,7 @@ async def join(
     """Get this member's identity from the cluster that it was added to. Raises JoinError."""
     remote, own = await _find_own_member(initial_cluster, own_name, context)
     others = [url for one in remote.members if one.id != own.id for url in one.peer_urls]
-    for view in (remote, *await _query_all(others, limits.BOOTSTRAP_PROBE_S, context)):
+    for view in (remote, *await query_all(others, limits.BOOTSTRAP_PROBE_S, context)):
         # A connection is no evidence here, because `--check` and an interrupted join make one too.
         if view.has_run(own.id, in_memory=in_memory):
             # Votes and entries that others rely on were lost with its disk.

@@ -175,6 +175,28 @@ async def test_copy_of_a_receipt_or_seed_admits_no_known_member(pair, caplog, me
     assert expected in await outcome_of(pair.start_b(method, kind), caplog)
 
 
+@pytest.mark.parametrize("kind", KINDS)
+async def test_initial_log_beneath_a_mount_admits_no_known_member(pair, caplog, kind):
+    await pair.start_b("static", kind)
+    await pair.running.aclose()
+    pair.mount("data disk")
+    await pair.run_once("static", kind)
+    await pair.restart_a("static")
+    pair.mount("root disk")
+    assert KNOWN in await outcome_of(pair.start_b("static", kind), caplog)
+    pair.mount("data disk")
+    assert await outcome_of(pair.start_b("static", kind), caplog) == "started"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_member_that_has_only_waited_for_its_peer_restarts(pair, caplog, kind):
+    await pair.start_b("static", kind)
+    await pair.running.aclose()
+    a = await pair.start_a("static")
+    assert await outcome_of(pair.start_b("static", kind), caplog) == "started"
+    await until(lambda: has_records_of_both(a))
+
+
 @pytest.mark.parametrize("method", ["static", "existing"])
 async def test_node_in_memory_without_a_client_url_may_return(pair, caplog, method):
     await pair.run_once(method, "in memory")
