@@ -110,9 +110,7 @@ def _load(page, navigate) -> None:
         try:
             navigate()
         except Exception as error:
-            # The last two arise if the page reloads itself at the same moment.
-            causes = "ERR_NETWORK_CHANGED", "ERR_ABORTED", "Not attached to an active page"
-            if not any(cause in str(error) for cause in causes) or not attempts_left:
+            if "ERR_NETWORK_CHANGED" not in str(error) or not attempts_left:
                 raise
             continue
         if "net::ERR_NETWORK_CHANGED" not in failures:
