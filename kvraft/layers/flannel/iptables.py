@@ -1,9 +1,9 @@
 """The iptables rules that forward the network's packets, and masquerade those that leave it.
 
-The rules are those of CoreOS's flanneld. Their order matters, as do the rules before them: another
-program's rule may masquerade packets between containers. One call installs a whole set, so that no
-packet sees half of it. There is no usable netlink interface, so the iptables commands are run, with
-`-w`, since other programs may be changing rules.
+The rules are those of CoreOS's flanneld. The order of the NAT rules matters, as do the rules before
+them: another program's rule may masquerade packets between containers. One call installs a whole
+set, so that no packet sees half of it. There is no usable netlink interface, so the iptables
+commands are run, with `-w`, since other programs may be changing rules.
 """
 
 from __future__ import annotations
@@ -59,6 +59,9 @@ def rule_sets(network: IPv4Network, subnet: IPv4Network, masquerade: bool) -> li
 
 def install_commands(rules: RuleSet, present: Sequence[str]) -> list[str]:
     """Compute the commands that install a rule set in a chain that has the rules `present`."""
+    if rules.table == "filter":
+        # These rules work in any order, and the operator may have put them ahead of a REJECT.
+        return [f"-A {rules.chain} {rule}" for rule in rules.rules if rule not in present]
     source_nat = (at for at, rule in enumerate(present) if _rewrites_source(rule, rules))
     before = present[: next(source_nat, len(present))]
     ours = tuple(rule for rule in present if rule in rules.rules)

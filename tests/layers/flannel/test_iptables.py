@@ -60,6 +60,20 @@ def test_rules_are_those_of_flanneld():
     )
 
 
+def test_forward_rules_stay_in_place_and_only_missing_ones_are_appended():
+    source, destination = FORWARD.rules
+    for working in (
+        [source, destination],
+        [destination, source, "-j REJECT"],
+        [destination, source, "-j REJECT", source, destination],
+    ):
+        assert iptables.install_commands(FORWARD, working) == []
+    commands = iptables.install_commands(FORWARD, [destination, "-j REJECT"])
+    assert commands == [f"-A FORWARD {source}"]
+    commands = iptables.install_commands(FORWARD, ["-j DOCKER-USER"])
+    assert commands == [f"-A FORWARD {source}", f"-A FORWARD {destination}"]
+
+
 @pytest.mark.asyncio
 async def test_missing_rule_is_restored_in_order(tables):
     assert await ensure(MASQUERADE)
