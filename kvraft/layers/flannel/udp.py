@@ -3,7 +3,7 @@
 It is slower than the other backends, but works without vxlan, and through routers. A datagram is
 the bare IPv4 packet, and each of the two hosts counts as a hop. Only packets from a host with a
 lease, for this host's subnet, are accepted; flanneld forwards anything that arrives at its port. A
-packet that cannot be written immediately is dropped, as on any network.
+packet for an unleased subnet is dropped, as is one that cannot be written immediately.
 """
 
 from __future__ import annotations
@@ -22,14 +22,7 @@ from kvraft.layers.flannel.kernel import KernelError
 
 _HEADER_BYTES: Final = 20
 _IP_VERSION: Final = 4
-_TTL, _PROTOCOL, _CHECKSUM, _SOURCE, _DESTINATION = 8, 9, 10, 12, 16
-_IPPROTO_ICMP: Final = 1
-# The ICMP type "destination unreachable". With code 0, it means that the network is unreachable.
-_ICMP_DEST_UNREACH: Final = 3
-_REPLY_TTL: Final = 8
-# An ICMP error quotes the failed packet's IP header and this many more bytes, which hold its ports.
-_QUOTED_BYTES: Final = 8
-_FIRST_MULTICAST: Final = 224
+_TTL, _CHECKSUM, _DESTINATION = 8, 10, 16
 
 
 class ForwardingTable:
@@ -78,46 +71,6 @@ def decrement_ttl(packet: bytes) -> bytes:
     return bytes(changed)
 
 
-def icmp_unreachable(packet: bytes, address: IPv4Address) -> bytes:
-    """Build the ICMP error from `address` for a packet to an unleased subnet; empty if not due."""
-    if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _IP_VERSION:
-        return b""
-    later_fragment = (packet[6] & 0x1F) << 8 | packet[7]
-    if (
-        packet[_PROTOCOL] == _IPPROTO_ICMP
-        or later_fragment
-        or packet[_DESTINATION] >= _FIRST_MULTICAST
-    ):
-        return b""
-    quoted = packet[: (packet[0] & 0xF) * 4 + _QUOTED_BYTES]
-    body = struct.pack("!BBHI", _ICMP_DEST_UNREACH, 0, 0, 0) + quoted
-    body = body[:2] + _checksum(body) + body[4:]
-    source = packet[_SOURCE : _SOURCE + 4]
-    header = struct.pack(
-        "!BBHHHBBH4s4s",
-        _IP_VERSION << 4 | _HEADER_BYTES // 4,
-        0,
-        _HEADER_BYTES + len(body),
-        0,
-        0,
-        _REPLY_TTL,
-        _IPPROTO_ICMP,
-        0,
-        address.packed,
-        source,
-    )
-    return b"".join((header[:_CHECKSUM], _checksum(header), header[_CHECKSUM + 2 :], body))
-
-
-def _checksum(data: bytes) -> bytes:
-    """Compute the internet checksum of data whose checksum field is zero."""
-    total: int = sum(struct.unpack(f"!{len(data) // 2}H", data[: len(data) // 2 * 2]))
-    total += data[-1] << 8 if len(data) % 2 else 0
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return (~total & 0xFFFF).to_bytes(2, "big")
-
-
 # At most this many packets are forwarded in a row, so that one direction cannot starve the other.
 PACKETS_PER_BATCH: Final = 64
 
@@ -137,7 +90,6 @@ class Forwarder:
         self._socket.setblocking(False)
         self._port = port
         self._table: ForwardingTable | None = None
-        self._own = address
         try:
             self._socket.bind((str(address), port))
         except OSError as error:
@@ -152,7 +104,6 @@ class Forwarder:
 
     def start(self, own: IPv4Network) -> None:
         self._table = ForwardingTable(own)
-        self._own = own.network_address
         loop = asyncio.get_running_loop()
         loop.add_reader(self._tun, self._from_containers, self._table)
         loop.add_reader(self._socket, self._from_hosts, self._table)
@@ -176,10 +127,7 @@ class Forwarder:
                 packet = os.read(self._tun, _MAX_PACKET_BYTES)
             except OSError:  # nothing more, or the device is down
                 return
-            host = table.host_for(packet)
-            if not host:
-                self._to_containers(icmp_unreachable(packet, self._own))
-            elif sent := decrement_ttl(packet):
+            if (host := table.host_for(packet)) and (sent := decrement_ttl(packet)):
                 try:
                     self._socket.sendto(sent, (host, self._port))
                 except OSError:

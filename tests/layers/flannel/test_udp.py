@@ -1,4 +1,4 @@
-"""Packet forwarding in the UDP backend: routing, TTL and ICMP errors."""
+"""Packet forwarding in the UDP backend: routing and TTL."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from kvraft.layers.flannel.udp import ForwardingTable, decrement_ttl, icmp_unreachable
+from kvraft.layers.flannel.udp import ForwardingTable, decrement_ttl
 
 SOURCE, DESTINATION = IPv4Address("10.5.1.2"), IPv4Address("10.5.2.9")
-TUN = IPv4Address("10.5.1.0")
 
 
 def checksum_sum(data):
@@ -22,9 +21,9 @@ def checksum_sum(data):
     return whole
 
 
-def packet(ttl=64, protocol=17, offset=0, destination=DESTINATION, identity=7):
+def packet(ttl=64, destination=DESTINATION, identity=7):
     body = b"\x1b\x58\x1b\x58" + b"0123456789ab"
-    fields = (0x45, 0, 20 + len(body), identity, offset, ttl, protocol)
+    fields = (0x45, 0, 20 + len(body), identity, 0, ttl, 17)
     addresses = SOURCE.packed + destination.packed
     header = struct.pack("!BBHHHBBH", *fields, 0) + addresses
     return struct.pack("!BBHHHBBH", *fields, 0xFFFF - checksum_sum(header)) + addresses + body
@@ -64,28 +63,3 @@ def test_only_packets_from_peers_to_local_subnet_are_admitted():
     assert table.admits(packet(), "192.168.77.1")
     assert not table.admits(packet(), "192.168.77.66")
     assert not table.admits(packet(destination=IPv4Address("10.5.3.1")), "192.168.77.1")
-
-
-def test_an_unroutable_packet_gets_an_icmp_reply():
-    sent = packet()
-    reply = icmp_unreachable(sent, TUN)
-    assert reply[8:10] == bytes((8, 1))  # TTL and ICMP
-    assert reply[12:20] == TUN.packed + SOURCE.packed
-    assert reply[20:22] == bytes((3, 0))  # the network is unreachable
-    assert reply[28:] == sent[:28]
-    assert len(reply) == int.from_bytes(reply[2:4], "big")
-    assert checksum_sum(reply[:20]) == checksum_sum(reply[20:]) == 0xFFFF
-
-
-@pytest.mark.parametrize(
-    "data",
-    [
-        packet(protocol=1),
-        packet(offset=5),
-        packet(offset=0x2100),
-        packet(destination=IPv4Address("224.0.0.1")),
-        b"",
-    ],
-)
-def test_no_icmp_reply_to_icmp_fragments_multicast_or_empty_packets(data):
-    assert icmp_unreachable(data, TUN) == b""
