@@ -244,14 +244,17 @@ async def clean_up(
     """Remove what a daemon has left in the kernel, and its file; returns 1 if rules remain."""
     file = _require_subnet_file(settings)
     interfaces = await kernel.interfaces()
-    tunnel = _find_tunnel(file, interfaces)
+    tunnels = _find_tunnels(file, interfaces)
     # This raises while a daemon runs, which would put everything back.
-    kernel.claim(tunnel or str(file.subnet))
-    entries = await _daemon_entries(settings, file, interfaces, tunnel, kernel, store)
+    for name in (str(file.subnet), *tunnels):
+        kernel.claim(name)
+    entries = await _daemon_entries(
+        settings, file, interfaces, next(iter(tunnels), ""), kernel, store
+    )
     for entry in sorted(entries, key=str):
         await kernel.remove(entry)
         write(f"removed {entry}\n")
-    if tunnel:
+    for tunnel in tunnels:
         await kernel.remove_device(tunnel)
         write(f"removed {tunnel}\n")
     rules_remain = False
@@ -360,7 +363,7 @@ async def _read_state(
         subnets = (each.subnet for each in listing.leases if each.attributes.public_ip in own)
         found = (SubnetFile(network.network, each, mtu, settings.ip_masq) for each in subnets)
         file = next(found, None) or _require_subnet_file(settings)
-    name = _find_tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
+    name = next(iter(_find_tunnels(file, interfaces)), f"flannel.{network.backend.vni}")
     tunnel = await kernel.tunnel(name)
     # An address that has lapsed and returned is no longer the interface's first.
     leased = [each.attributes.public_ip for each in listing.leases if each.subnet == file.subnet]
@@ -387,14 +390,14 @@ async def _read_state(
     )
 
 
-def _find_tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
-    """Find the name of the daemon's device by its address; empty if there is none."""
-    own = file.subnet.network_address
-    for interface in interfaces:
-        has_address = any(address.ip == own for address in interface.addresses)
-        if has_address and interface.name.startswith(_DEVICE_PREFIX):
-            return interface.name
-    return ""
+def _find_tunnels(file: SubnetFile, interfaces: Iterable[Interface]) -> list[str]:
+    """Find the daemon's devices by their address. Each earlier backend may have left one."""
+    return [
+        interface.name
+        for interface in interfaces
+        if interface.name.startswith(_DEVICE_PREFIX)
+        if any(address.ip == file.subnet.network_address for address in interface.addresses)
+    ]
 
 
 def _require_subnet_file(settings: FlannelSettings) -> SubnetFile:

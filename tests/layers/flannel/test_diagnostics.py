@@ -186,6 +186,26 @@ async def test_cleanup_spares_foreign_state_and_can_be_repeated(store, tmp_path,
 
 @pytest.mark.ci
 @pytest.mark.asyncio
+async def test_cleanup_claims_and_removes_the_devices_of_all_backends(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "")  # no iptables
+    options, kernel, claimed, output = make_settings(tmp_path), FakeKernel(), [], []
+    kernel.claim = claimed.append
+    write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
+    kernel.set_interfaces(
+        interface("eth0", "192.168.77.1/24"),
+        interface("flannel.1", "10.5.1.0/32"),
+        interface("flannel.2", "10.5.1.0/32"),
+        interface("flannel.3", "10.6.1.0/32"),  # of another network
+    )
+    assert await diagnostics.clean_up(options, kernel, output.append) == 0
+    removed = [line.split()[1] for line in output if line.startswith("removed flannel")]
+    assert removed == ["flannel.1", "flannel.2"]
+    # A running host-gw daemon holds only the subnet, even beside an earlier backend's device.
+    assert claimed == [str(OWN), *removed]
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
 async def test_cleanup_without_iface_finds_the_interface_or_asks(store, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")  # no iptables
     options, kernel = make_settings(tmp_path), FakeKernel()
