@@ -217,7 +217,7 @@ def _load_groups(options: ConfdSettings) -> tuple[list[Group], KvraftError | Non
     if not paths:
         log.warning("Found no templates")
     found: list[Resource] = []
-    patterns: dict[str, str] = {}
+    patterns: dict[str, int] = {}  # the index in `found`, by dest
     last = None
     for path in paths:
         log.debug("Loading template resource from %s", path)
@@ -225,9 +225,13 @@ def _load_groups(options: ConfdSettings) -> tuple[list[Group], KvraftError | Non
             resource = load(path, options.confdir, options.prefix)
             # Two resources with one pattern would remove each other's files.
             if resource.each:
-                other = patterns.setdefault(os.path.realpath(resource.dest), path)
-                if other != path:
-                    raise ResourceError(f"{path} and {other} have the same dest: change one")
+                at = patterns.setdefault(os.path.realpath(resource.dest), len(found))
+                if at < len(found):
+                    other = found[at]
+                    if (other.prefix, other.each) != (resource.prefix, resource.each):
+                        # The existing files may belong to the rejected resource.
+                        found[at] = other._replace(prune=False)
+                    raise ResourceError(f"{path} and {other.file} have the same dest: change one")
             found.append(resource)
         except ResourceError as error:
             log.error("%s", error)

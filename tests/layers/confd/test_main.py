@@ -74,6 +74,36 @@ def test_two_each_resources_with_same_dest_are_rejected(tmp_path, same):
     assert str(error) == f"{directory}/b.toml and {directory}/a.toml have the same dest: change one"
 
 
+@pytest.mark.parametrize("copy", ["a-copy", "z-copy"])
+@pytest.mark.parametrize(
+    ("keys", "is_pruned"),
+    [
+        ('each = "/users/*"', True),
+        ('each = "/admins/*"', False),
+        ('each = "/users/*"\nprefix = "/test"', False),
+    ],
+)
+def test_a_copy_with_the_same_dest_stops_pruning_only_if_its_keys_differ(
+    tmp_path, copy, keys, is_pruned
+):
+    for name in ("conf.d", "templates", "out"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "templates/any").write_text("{{.name}}")
+    common = f'[template]\nsrc = "any"\ndest = "{tmp_path}/out/{{{{.name}}}}"\nprune = true\n'
+
+    def render(*names):
+        store = FakeStore({f"/users/{name}": "1" for name in names})
+        main._run_each(parse(f"-confdir={tmp_path}", "-onetime"), store, updater_for(store))
+        return sorted(path.name for path in (tmp_path / "out").glob("[!.]*"))
+
+    (tmp_path / "conf.d/original.toml").write_text(f'{common}each = "/users/*"')
+    assert render("ann", "bob") == ["ann", "bob"]
+    (tmp_path / f"conf.d/{copy}.toml").write_text(common + keys)
+    assert render("ann") == (["ann"] if is_pruned else ["ann", "bob"])
+    (tmp_path / f"conf.d/{copy}.toml").unlink()
+    assert render("ann") == ["ann"]
+
+
 @pytest.mark.parametrize("values", [{}, {"/sites/*.org": "1"}])
 def test_a_missing_directory_or_a_skipped_key_does_not_delay_exec(tmp_path, values):
     """`-exec` waits for a pass without an error; `-onetime` reports a skipped key."""
