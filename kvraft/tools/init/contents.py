@@ -107,7 +107,7 @@ def kvraft_env(cluster: Cluster, name: str) -> str:
     host = cluster.machines()[name]
     # On the machine itself, its name may resolve to a loopback address.
     listen = host if re.fullmatch(r"[\d.]+|.*:.*|localhost", host) else "0.0.0.0"
-    peers = ",".join(f"{one}={_url(at, PEER_PORT)}" for one, at in cluster.members.items())
+    peers = ",".join(f"{one}={peer_url(at)}" for one, at in cluster.members.items())
     v3 = "ETCD_ENABLE_V3=true\nETCD_AUTO_COMPACTION_RETENTION=1h\n" if cluster.enable_v3 else ""
     is_joining = name in cluster.joining
     # Without --join, a majority that has lost its data would bootstrap a second cluster. A member
@@ -115,8 +115,8 @@ def kvraft_env(cluster: Cluster, name: str) -> str:
     is_alone = cluster.bootstrapped and len(cluster.members) == 1
     join = "" if is_joining or is_alone else f"ETCD_JOIN={_endpoints(cluster)}\n"
     role = f"""\
-ETCD_LISTEN_PEER_URLS={_url(listen, PEER_PORT)}
-ETCD_INITIAL_ADVERTISE_PEER_URLS={_url(host, PEER_PORT)}
+ETCD_LISTEN_PEER_URLS={peer_url(listen)}
+ETCD_INITIAL_ADVERTISE_PEER_URLS={peer_url(host)}
 ETCD_INITIAL_CLUSTER_TOKEN={cluster.token}
 ETCD_INITIAL_CLUSTER_STATE={"existing" if is_joining or cluster.bootstrapped else "new"}
 {join}"""
@@ -224,6 +224,10 @@ def _scrape_job(name: str, hosts: Iterable[str]) -> str:
     static_configs:
       - targets: {json.dumps([_address(host, CLIENT_PORT) for host in hosts])}
 """
+
+
+def peer_url(host: str) -> str:
+    return _url(host, PEER_PORT)
 
 
 def _endpoints(cluster: Cluster) -> str:

@@ -168,7 +168,8 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
             print_line(f"created {directory}; keep it private")
             print_line(f"run {directory / PUSH} --start, and then kvraftctl auth setup")
         else:
-            _report_changes(directory, cluster, flags, list(files), added, restart=restart)
+            joins = report.join_steps(cluster, str(directory), added, old_hosts)
+            _report_changes(directory, cluster, flags, list(files), list(joins), restart=restart)
         _report_state(directory, cluster, inputs, planned)
         _require_complete(directory, cluster, inputs, flags, planned)
     return 0
@@ -302,18 +303,16 @@ def _report_changes(
     cluster: Cluster,
     flags: argparse.Namespace,
     paths: list[str],
-    added: list[str],
+    joins: list[str],
     *,
     restart: bool,
 ) -> None:
     lines = [f"wrote {directory / path}" for path in paths if path not in (STATE, PROXIES)]
     lines = lines if paths else [f"nothing to change in {directory}"]
     # A new member must start first, because a rolling restart waits for all members.
-    for name in added:
-        lines.append(f"{name} will join the running cluster, which requires kvraftctl member add")
-        lines.append(f"then start it with {directory / PUSH} --start {name}")
+    lines += joins
     lines += report.copy_steps(cluster, str(directory), paths, restart=restart)
-    if added and not cluster.bootstrapped:
+    if joins and not cluster.bootstrapped:
         lines.append(f"if the cluster has never started, move {directory} aside and start over")
     for name in flags.remove:
         lines.append(f"removed {name} from the settings; its files remain in {directory / name}")

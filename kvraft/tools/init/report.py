@@ -2,11 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import date
 
 from kvraft.tools.init.cluster import Cluster
+from kvraft.tools.init.contents import peer_url
 from kvraft.tools.init.plan import CAS, PUSH, Inputs, certificates, successor
+
+
+def join_steps(
+    cluster: Cluster, root: str, added: Iterable[str], old_hosts: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield how to register and start each added or replaced member."""
+    for name in added:
+        host = cluster.members[name]
+        join = f"{name} will join the running cluster, which requires kvraftctl member add"
+        if old_hosts.get(name, host) == host:
+            yield join
+        else:
+            update = f"kvraftctl member update --name {name} {peer_url(host)}"
+            yield f"if {name} moves with its data, run {update}"
+            yield f"otherwise {join}"
+        yield f"then start it with {root}/{PUSH} --start {name}"
 
 
 def copy_steps(

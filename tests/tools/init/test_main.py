@@ -222,6 +222,22 @@ def test_a_member_is_replaced_at_a_new_address_or_removed(site):
     assert all(connect(site, "a", "10.0.0.9"))
 
 
+@pytest.mark.parametrize(
+    ("words", "url"),
+    [
+        (["--replace", "a=2001:db8::9"], "https://[2001:db8::9]:2380"),
+        (["--replace", "a=10.0.0.1"], ""),
+        (["d=10.0.0.4"], ""),
+    ],
+)
+def test_member_update_is_suggested_only_for_a_changed_address(site, capsys, words, url):
+    assert init(site, *words) == 0
+    output = capsys.readouterr().out
+    move = f"if a moves with its data, run kvraftctl member update --name a {url}\notherwise a will"
+    assert move in output if url else "member update" not in output
+    assert "requires kvraftctl member add" in output
+
+
 def test_renewal_replaces_every_certificate_and_nothing_else(site):
     stems = [f"{name}/tls/{role}" for name in HOSTS for role in ("peer", "server")]
     stems += [f"{name}/client" for name in ("admin", "prometheus", "clients/root")]
