@@ -129,7 +129,7 @@ class Machine(Member):
 
     def apt(self, release):
         self.release = release
-        for directory in (self.settings.parent, self.backups):
+        for directory in (self.settings.parent, self.backups, self.data_dir.parent):
             directory.mkdir(parents=True, exist_ok=True)
         if (release / "kvraft.env").exists() and not self.settings.exists():
             shutil.copy(release / "kvraft.env", self.settings)
@@ -143,7 +143,7 @@ class Machine(Member):
     def systemctl(self, action):
         if action == "reload":
             self.process.send_signal(signal.SIGHUP)
-        if action in ("stop", "restart") and self.running:
+        if action in ("stop", "disable", "restart") and self.running:
             self.terminate()
         if action in ("enable", "start", "restart"):
             self.map_settings()

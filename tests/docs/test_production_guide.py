@@ -68,22 +68,33 @@ def renew_under_load(site, section):
     assert not [path for path, old in before.items() if path.read_bytes() == old]
 
 
+def change_root_password(site, section):
+    old = (site.home / "cluster/root.password").read_text().strip()
+    site.follow(section)
+    site.type(f"! kvraftctl -u root:{old} user list", ["...Insufficient credentials...", "..."])
+    site.type(f"! ETCDCTL_PASSWORD={old} etcdctl user list", ["...", "...authentication failed..."])
+    check_auth(site)
+
+
 def check_backup_job(site):
     """The job deletes old backups and reports a success only after it has saved a new one."""
     job = "/etc/cron.daily/kvraft-backup"
     backups = site.root / "var/backups/kvraft"
     report = site.root / "var/lib/prometheus/node-exporter/kvraft.prom"
     report.unlink()
-    for age_days in (20, 2):
-        (backups / f"{age_days}.backup").touch()
-        os.utime(backups / f"{age_days}.backup", (time.time() - age_days * 86400,) * 2)
+    expired = "2020-01-01T062500.backup"
+    kept = {"2020-01-19T062500.backup": 2, "before-upgrade.backup": 20, f"saved/{expired}": 20}
+    (backups / "saved").mkdir()
+    for name, age_days in (kept | {expired: 20}).items():
+        (backups / name).touch()
+        os.utime(backups / name, (time.time() - age_days * 86400,) * 2)
+    before = set(backups.rglob("*"))
     site.type("mv cluster/admin away", [])
     site.type(f"{job} || echo failed", ["kvraft: ...", "failed"])
-    assert (report.exists(), len(list(backups.iterdir()))) == (False, 3)
+    assert (report.exists(), set(backups.rglob("*"))) == (False, before)
     site.type("mv away cluster/admin", [])
     site.type(f"(cd /; env -i PATH=$PATH PYTHONPATH=$PYTHONPATH {job})", [])
-    assert not (backups / "20.backup").exists()
-    assert (backups / "2.backup").exists()
+    assert before - set(backups.rglob("*")) == {backups / expired}
     metric, _ = report.read_text().split()
     assert metric in (site.root / "etc/prometheus/alerts.yml").read_text()
 
@@ -98,7 +109,7 @@ def test_backup_job_prunes_and_reports_only_if_the_store_has_keys(tmp_path, api)
     script = OPERATING.read_text().split("backup.sh -->\n```bash\n")[1].split("```")[0]
     script = re.sub(r"/root/cluster|/var/backups/kvraft|/var/lib/\S+", str(tmp_path), script)
     (tmp_path / "admin.env").write_text(f'kvraft() {{ "{sys.executable}" -m kvraft "$@"; }}')
-    old = tmp_path / "old.backup"
+    old = tmp_path / "1970-01-01T000000.backup"
     old.touch()
     os.utime(old, (0, 0))
     code = subprocess.call(
@@ -142,6 +153,8 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
             check_data(site, content_of(site, "first.backup"))
         elif section.startswith("Renewing"):
             renew_under_load(site, section)
+        elif section.startswith("Changing the root password"):
+            change_root_password(site, section)
         elif not section.startswith("Withdrawing"):  # it has its own test
             site.follow(section)
 
@@ -155,6 +168,34 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
     site.type("unset ETCDCTL_USER ETCDCTL_PASSWORD", [])
     site.type("! kvraftctl get /app/color", ["...requires user authentication...", "..."])
     site.type("! etcdctl get /app/color", ["...", "Error: etcdserver: permission denied"])
+
+
+def test_a_member_moves_with_its_data_and_takes_the_leadership(site):
+    site.offer(SOURCE_TREE)
+    site.follow(PRODUCTION.read_text())
+    site.type("kvraftctl set /app/color blue && etcdctl put /app/color green", ["blue", "OK"])
+    first, _, old = site.machines
+    new, writer = site.observer, Writer(site)
+
+    def ids_and_peer_urls():
+        members = writer.request(first, "GET", "/v2/members")["members"]
+        return {one["name"]: (one["id"], *map(site.documented, one["peerURLs"])) for one in members}
+
+    before = ids_and_peer_urls()
+    member_id, _ = before["infra2"]
+    site.run_on(new, "apt install ./kvraft_*.deb rsync")
+    site.follow(read_section("members.md", "Moving a member"))
+    site.type("kvraftctl cluster-health | grep -c 'is healthy'", ["4"])
+    assert not old.running
+    assert ids_and_peer_urls() == before | {"infra2": (member_id, "https://10.0.0.4:2380")}
+
+    site.type(f"etcdctl move-leader {member_id}", ["Leadership transferred from ..."])
+    site.type("kvraftctl member list | grep isLeader=true", [f"{member_id}: name=infra2 ..."])
+    # The quorum now needs the moved member.
+    first.kill()
+    site.type("export ETCDCTL_ENDPOINTS=https://10.0.0.4:2379", [])
+    site.type("kvraftctl --no-sync get --quorum /app/color", ["blue"])
+    site.type("etcdctl get /app/color", ["/app/color", "green"])
 
 
 def read_section(page, title):
@@ -235,7 +276,7 @@ def restart_each(site, writer):
 
 
 def add_setting_and_observer(site, writer):
-    site.follow(read_section("commands/kvraft-init.md", "Your own settings"))
+    site.follow(read_section("guide/operating.md", "Changing a setting"))
     site.run_on(site.observer, "apt install ./kvraft_*.deb rsync")
     site.follow(read_section("commands/kvraft-init.md", "Proxies and observers"))
     wait_until_healthy(site, site.observer)
@@ -276,7 +317,7 @@ def leak_directory(site, writer):
     secrets = {path.read_bytes() for path in directory.rglob("*") if path.suffix in SECRET}
     password = (directory / "root.password").read_text().strip()
     leaked = replace_cas(site, writer, "--retire-all")
-    site.follow(read_section("tls.md", "A leaked or lost directory"))
+    site.follow(read_section("guide/operating.md", "Changing the root password"))
     paths = (path for path in site.root.rglob("*") if path.suffix in SECRET)
     assert not [path for path in paths if any(one in path.read_bytes() for one in secrets)]
     site.type(f"! kvraftctl -u root:{password} user list", ["...Insufficient cred...", "..."])
@@ -334,7 +375,9 @@ def recover_and_regrow(site, writer):
     site.follow(read_section("operations/backup.md", "Quorum loss"))
     wait_until_healthy(site, survivor)
     writer.wait_for_round()
-    regrow = read_section("members.md", "Regrowing after a quorum loss")
+    _, prepare, _ = read_steps("guide/operating.md", "Replacing a failed member")
+    regrow = prepare.replace("10.0.0.3", "10.0.0.2")
+    regrow += read_section("members.md", "Regrowing after a quorum loss")
     for voters, machine in enumerate((repaired, replaced), 2):
         site.follow(regrow.replace("infra1", machine.name).replace("10.0.0.2", machine.address))
         expect_metric(site, machine, f"kvraft_voters {voters}")

@@ -33,7 +33,7 @@ from tests.system.integration.support import TIMEOUT_FLAGS, value_of
 pytestmark = [pytest.mark.linux, pytest.mark.timeout(600)]
 
 KVRAFTCTL = (sys.executable, "-m", "kvraft_cli.main")
-GUIDE = Path(__file__).parents[3] / "docs/guide/operating.md"
+PAGE = Path(__file__).parents[3] / "docs/commands/cluster.md"
 
 
 class Site(ExitStack):
@@ -384,7 +384,7 @@ def rolling_restart(site, failing=()):
 
     The `failing` members die after the first restart.
     """
-    script = GUIDE.read_text().split("restart.sh -->\n```bash\n")[1].split("```")[0]
+    script = PAGE.read_text().split("restart.sh -->\n```bash\n")[1].split("```")[0]
     stand_ins = f"""
         kvraftctl() {{ {shlex.join(KVRAFTCTL)} "$@" >&2; }}
         ssh() {{ echo "$1"; read done; }}
