@@ -169,6 +169,8 @@ class ObserverState:
                 f"gap in the log: received the entries after index {frame.prev_index} at index "
                 f"{self.replica.applied_index}"
             )
+        if type(frame) is Heartbeat:
+            self.replica.log_time.tick()  # an observer has no timer
         self.replica.receive(frame)
         self.work()
         if type(frame) is Heartbeat and self.feeds is not None:

@@ -143,7 +143,7 @@ def test_periodic_renewals_share_a_round_only_on_a_busy_member():
     assert urgent.outcomes
 
 
-def test_lease_lasts_its_ttl_while_the_leader_catches_up_with_a_followers_time():
+def test_lease_lasts_its_ttl_although_a_followers_time_is_ahead():
     cluster = led_by_one(enable_v3=True)
     log_time = cluster[FOLLOWER].log_time
     log_time.follow(log_time.now_ns() + 200_000_000, cluster[LEADER].core.term)

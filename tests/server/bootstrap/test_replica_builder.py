@@ -16,7 +16,7 @@ from kvraft.core.raft.entry import (
 )
 from kvraft.core.raft.log import RaftLog
 from kvraft.core.replica import membership
-from kvraft.core.storage import Identity, Recovered
+from kvraft.core.storage import Identity, Recovered, Storage
 from kvraft.core.storage.recover import Evicted, LogTail
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.marks import mark_record
@@ -25,6 +25,7 @@ from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.server.bootstrap import replica_builder
 from tests.core.replica.replicas import ELECTION_TICKS, MS, TICK_MS, Cluster, infos, settings
+from tests.core.storage.fakedisk import FakeDisk
 from tests.core.store.histories import marks_at
 
 CLUSTER = {
@@ -187,3 +188,18 @@ def test_restarting_member_presents_exactly_its_committed_marks(commit, evicts):
         tail = LogTail(entries[commit:], Evicted(log, entries[:1], marks))
         recovered = recovered._replace(entries=tail)
     assert restarted(recovered, Store()).marks() == marks_at(commit, history)
+
+
+def test_restart_keeps_the_lag_of_a_stamp_in_an_earlier_segment():
+    disk, wall_ns, lag_ns = FakeDisk(), ManualClock().wall_ns(), 600 * MS
+    entries, state = replica_builder.initial_entries(infos(3))
+    storage = Storage.create(disk, "/data", Identity(1, 9), entries, state, segment_bytes=4096)
+    stamp, write = Request.sync(wall_ns - 2 * lag_ns, lag_ns), Request(Op.SET, b"/a", b"v" * 2000)
+    for index, request in enumerate([stamp, *[write] * 8], len(entries) + 1):
+        entry = Entry(1, index, EntryKind.NORMAL, encode_request(0, request))
+        storage.save(HardState(1, 0, index), [entry], True)
+    storage.close()
+    storage, recovered = Storage.open(disk, "/data", evict=True)
+    storage.close()
+    assert recovered.entries[0].index > len(entries) + 1, "the stamp is not in memory"
+    assert restarted(recovered, Store()).log_time.now_ns() == wall_ns - lag_ns
