@@ -8,17 +8,18 @@ from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.history import Operation, Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from jepsen_like.check.committed_log import Applied, CommittedLog
     from jepsen_like.check.explain import Explanation
     from jepsen_like.check.history import Moment
     from jepsen_like.check.model import Model
 
-# This share of a TTL allows for rounding, and for two clocks that each drift by MAX_DRIFT_PPM.
-TTL_DRIFT: Final = 0.011
-# wall clocks are that far apart when a whole cluster starts again
-TTL_SLACK_NS: Final = 450_000_000
+# The manual's limits. A slow heartbeat raises the second one to its interval.
+EARLY_NS: Final = SECOND_NS // 4
+SWEEP_NS: Final = SECOND_NS // 2
+# By the manual, a TTL drifts with the leader's monotonic clock. No crystal is nearly this bad.
+MAX_DRIFT_PPM: Final = 5_000
 # a write that took long, one sync period, and a machine that does much else
 LATE_NS: Final = 4 * SECOND_NS
 # etcd promises no deadline for an expiry, and its one-shot watches lag far behind on a busy
@@ -28,12 +29,25 @@ ETCD_LATE_NS: Final = 120 * SECOND_NS
 RECOVERY_NS: Final = 10 * SECOND_NS
 
 
+def drift_ns(ttl_ns: int) -> int:
+    return ttl_ns * MAX_DRIFT_PPM // 1_000_000
+
+
+def late_limit_ns(heartbeat_ns: int) -> int:
+    return max(SWEEP_NS, heartbeat_ns)
+
+
 def check_ttls(
-    operations: Iterable[Operation], agreed: CommittedLog, healthy_ns: int = -1, late_ns: int = 0
+    operations: Iterable[Operation],
+    agreed: CommittedLog,
+    healthy_ns: int = -1,
+    heartbeat_ns: int = 0,
+    excused_ns: Callable[[int, int], int] = lambda _from_ns, _until_ns: 0,
 ) -> None:
     """No key expired before its TTL had passed since the client sent the request.
 
-    From `healthy_ns` on and under one leader, none expired more than `late_ns` late.
+    From `healthy_ns` on and under one leader, none expired late. `excused_ns` returns how much
+    wrong clocks may have taken from a TTL between two times.
     """
     # A directory keeps its version when its TTL changes, so the version identifies no write.
     requested: dict[tuple[bytes, int], tuple[Operation, int, Applied]] = {}
@@ -54,7 +68,8 @@ def check_ttls(
                 continue
             operation, ttl_ns, written = found
             lived_ns = applied.at_ns - operation.invoked_ns
-            if lived_ns < ttl_ns * (1 - TTL_DRIFT) - TTL_SLACK_NS:
+            early_ns = ttl_ns - lived_ns - drift_ns(ttl_ns) - EARLY_NS
+            if early_ns > 0 and early_ns > excused_ns(operation.invoked_ns, applied.at_ns):
                 raise Violation(
                     f"expired after {lived_ns / SECOND_NS:.3f} s: {operation.describe()}"
                 )
@@ -62,7 +77,7 @@ def check_ttls(
             # An election may also happen between appending the expiry and committing it.
             if healthy and written.entry.term == applied.entry.term == applied.term:
                 overdue_ns = applied.at_ns - written.at_ns - ttl_ns
-                if overdue_ns > ttl_ns * TTL_DRIFT + late_ns:
+                if overdue_ns > drift_ns(ttl_ns) + late_limit_ns(heartbeat_ns):
                     raise Violation(
                         f"expired {overdue_ns / SECOND_NS:.3f} s late: {operation.describe()}"
                     )
@@ -95,7 +110,7 @@ def check_expiries(
         if setter is None:
             continue
         early_ns = due_ns - seen.at_ns
-        if early_ns > TTL_DRIFT * (due_ns - setter.invoked_ns) + TTL_SLACK_NS + skew_ns:
+        if early_ns > EARLY_NS + skew_ns:
             raise Violation(f"expired {early_ns / SECOND_NS:.3f} s early: {setter.describe()}")
         if setter.outcome is Outcome.OK and not _disturbed(moments, setter, seen.at_ns):
             late_ns = -early_ns - (setter.ended_ns - setter.invoked_ns)

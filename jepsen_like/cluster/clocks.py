@@ -1,8 +1,11 @@
 """A separate wall clock for each member, through libfaketime.
 
 Only the wall clock changes. Monotonic clocks, file times and sleeps stay real: members measure
-timeouts with them, and no machine sets those. A process rereads its file every second or two, so a
-change takes effect within that time. (With `FAKETIME_XRESET` set it never would.)
+timeouts with them. A process rereads its file every second or two, so a change takes effect within
+that time. (With `FAKETIME_XRESET` set it never would.)
+
+The manual also covers a monotonic clock that stops during a suspend. libfaketime cannot stop that
+clock alone, so only the simulator injects suspends.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ from typing import Final
 
 from jepsen_like.mutants import (
     catch_up,
+    clocks,
     consensus,
     layers,
     leases,
@@ -26,6 +27,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *reads.MUTANTS,
     *membership.MUTANTS,
     *replica.MUTANTS,
+    *clocks.MUTANTS,
     *ready_loop.MUTANTS,
     *store.MUTANTS,
     *storage.MUTANTS,

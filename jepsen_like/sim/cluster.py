@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.committed_log import CommittedLog, TagOf
 from jepsen_like.sim.auth import AuthWorkload
+from jepsen_like.sim.clock_audit import ClockAudit
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
@@ -38,6 +39,7 @@ class Cluster:
         self.network = Network(world, config.link_bytes_per_s)
         self.agreed = CommittedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
+        self.clocks = ClockAudit()
         self.marks = MarkAudit()  # of the present history
         self.v3 = V3Audit(world, self.agreed)
         self.reference = ReferenceStates(self.v3 if config.v3_clients else None)

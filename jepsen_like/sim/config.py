@@ -87,6 +87,9 @@ class SimConfig(NamedTuple):
     # The progress phase injects this one of `PROGRESS_FAULTS`. An empty name skips the phase.
     progress_fault: str = ""
     progress_at_leader: bool = True  # or at a follower
+    # The clock phase injects this one of `CLOCK_FAULTS`. An empty name skips the phase.
+    clock_fault: str = ""
+    clock_event: str = "a failover"  # one of `CLOCK_EVENTS`
 
     @property
     def tick_ns(self) -> int:
@@ -199,6 +202,13 @@ PROGRESS_FAULTS = (
 )  # fmt: skip
 
 
+# In this share of the runs, machines are suspended, and a clock phase follows.
+CLOCK_SHARE = 0.15
+SUSPEND_FAULTS = ("suspend", "suspend majority")
+CLOCK_FAULTS = ("weeks of drift", "a suspend", "a step forward", "a step back", "a start in 1970")
+CLOCK_EVENTS = ("a failover", "a full restart", "a restore")
+
+
 # In this share of the runs, entries are evicted from memory and read back from the WAL.
 SMALL_LOG_SHARE = 0.4
 
@@ -258,6 +268,21 @@ def with_progress(rng: random.Random, config: SimConfig) -> SimConfig:
         return config
     fault = rng.choice(PROGRESS_FAULTS)
     return config._replace(progress_fault=fault, progress_at_leader=rng.random() < 0.6)
+
+
+def with_clock_faults(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Add suspends and the clock phase, in some runs."""
+    if rng.random() >= CLOCK_SHARE:
+        return config
+    event = rng.choice(CLOCK_EVENTS)
+    return config._replace(
+        faults=config.faults + SUSPEND_FAULTS,
+        rates=(config.rates or (1,) * len(config.faults)) + (1,) * len(SUSPEND_FAULTS),
+        clock_fault=rng.choice(CLOCK_FAULTS),
+        clock_event=event,
+        # Only one phase can replace the history that the other checkers know.
+        replacements=0 if event == "a restore" else config.replacements,
+    )
 
 
 def with_small_log(rng: random.Random, config: SimConfig) -> SimConfig:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
 from jepsen_like.base import SECOND_NS, Violation
+from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.slow_elections import ALL_RESTARTED, LEADER_KILLED, SlowElection
 from kvraft.core.mvcc.auth import ROOT
@@ -75,8 +76,6 @@ IDLE_TTL_S: Final = 40
 IDLE_S: Final = (15, 22)
 # The manual allows an idle cluster this long between two timestamps.
 IDLE_STAMP_NS: Final = 5 * SECOND_NS
-# Drift, the skew of a restart, a slowed log time and one sweep stay within this.
-TTL_ERROR_NS: Final = 2 * SECOND_NS
 
 
 class ProgressCheck:
@@ -223,10 +222,11 @@ class ProgressCheck:
     def _check_after_idle_time(self, fault: str) -> None:
         """Leave one key with a TTL alone, inject the fault, and check when the key expires."""
         cluster, world = self._cluster, self._world
-        due_ns = world.now_ns + IDLE_TTL_S * SECOND_NS
+        began_ns, ttl_ns = world.now_ns, IDLE_TTL_S * SECOND_NS
         self._commit(SETTLE_NS, Request(Op.SET, TTL_KEY, b"v", ttl_seconds=IDLE_TTL_S))
+        due_ns = world.now_ns + ttl_ns
         world.run_until(world.now_ns + self._rng.randint(*(s * SECOND_NS for s in IDLE_S)))
-        outage_ns = 0
+        outage_ns, stamped_ns = 0, world.now_ns
         if fault == IDLE_HUNG_DISK:
             leader = self._leader()
             self._healthy.remove(leader)
@@ -238,13 +238,19 @@ class ProgressCheck:
             )
         else:
             outage_ns = self._restart_when_idle(fault)
+            stamped_ns = world.now_ns - outage_ns - SECOND_NS
 
         def expired() -> bool:
             return not any(member.replica.store.has_ttls() for member in self._healthy)
 
-        late_ns = IDLE_STAMP_NS + outage_ns + TTL_ERROR_NS
+        late_ns = (
+            IDLE_STAMP_NS + outage_ns + late_limit_ns(cluster.config.tick_ns) + drift_ns(ttl_ns)
+        )
         self._expect("a key does not expire", due_ns + late_ns - world.now_ns, expired)
-        if (early_ns := due_ns - world.now_ns) > TTL_ERROR_NS:
+        early_ns = began_ns + ttl_ns - world.now_ns
+        # The idle stamps have recorded all earlier changes of the clocks.
+        excused_ns = cluster.clocks.excused_ns(stamped_ns, world.now_ns)
+        if early_ns > EARLY_NS + drift_ns(ttl_ns) + excused_ns:
             raise Violation(f"a key expires {early_ns / SECOND_NS:.1f} s early, with {fault}")
 
     def _restart_when_idle(self, fault: str) -> int:
@@ -255,10 +261,9 @@ class ProgressCheck:
                 # The snapshot replaces the entries with the last timestamp.
                 member.deliver(member.incarnation, member.take_snapshot_now)
             elif fault == IDLE_CLOCK_BEHIND:
-                member.clock_error_ns = -3600 * SECOND_NS
+                member.clock.wall_offset_ns -= 3600 * SECOND_NS
             else:
-                member.clock_error_ns = 10 * SECOND_NS
-                member.clock.wall_offset_ns += member.clock_error_ns
+                member.clock.wall_offset_ns += 10 * SECOND_NS
         # A restart expires keys by a changed clock unless a timestamp has recorded the change.
         pause_ns = IDLE_STAMP_NS if fault == IDLE_CLOCK_CHANGE else 0
         world.run_until(world.now_ns + pause_ns + SECOND_NS)
@@ -339,10 +344,7 @@ class ProgressCheck:
             raise Violation(f"leadership flaps with {self._situation}: terms {term} to {latest}")
 
     def _expect(self, failure: str, budget_ns: int, condition: Callable[[], object]) -> None:
-        world = self._world
-        if not (
-            condition() or world.run_until(world.now_ns + budget_ns, lambda: bool(condition()))
-        ):
+        if not self._world.wait(budget_ns, condition):
             raise Violation(
                 f"{failure} within {budget_ns / SECOND_NS:.1f} s, with {self._situation}"
             )

@@ -25,6 +25,7 @@ from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, claimed_ns
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership
+from kvraft.core.replica.clock_offsets import inherited_offsets
 from kvraft.core.storage import Identity, Storage
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
@@ -75,17 +76,25 @@ class Replacements:
         self._writes = 0
 
     def run(self) -> None:
+        self._begin()
+        kinds = {"bootstrap": self._bootstrap, "force": self._force, "restore": self._restore}
+        for _ in range(self._cluster.config.replacements):
+            kind = self._rng.choice(list(kinds))
+            self._replace(kind, kinds[kind]())
+            self._fill_disk_of_source()
+
+    def restore(self) -> None:
+        """Instead of `run`, restore one backup."""
+        self._begin()
+        self._replace("restore", self._restore())
+
+    def _begin(self) -> None:
         cluster = self._cluster
         cluster.ledger = _UncheckedLedger()
         cluster.config = cluster.config._replace(check_core=False)
         cluster.healed = []
         leader = self._leader()
         self._begin_history().compare_digest(leader.replica.applied_index, leader.replica.store)
-        kinds = {"bootstrap": self._bootstrap, "force": self._force, "restore": self._restore}
-        for _ in range(cluster.config.replacements):
-            kind = self._rng.choice(list(kinds))
-            self._replace(kind, kinds[kind]())
-            self._fill_disk_of_source()
 
     def _begin_history(self) -> LogHistory:
         history = LogHistory(self._world)
@@ -214,7 +223,7 @@ class Replacements:
             for info in infos:
                 document = json.dumps({"peerURLs": info.peer_urls})
                 kept[membership.raft_attributes_record(info.id)] = document.encode()
-            return kept
+            return kept | inherited_offsets(records, voters.voters)
 
         chunks = list(with_records(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES), edit))
 
@@ -274,5 +283,5 @@ class Replacements:
         self._wait(current, f"not all observers became healthy {when}")
 
     def _wait(self, condition: Callable[[], bool], failure: str) -> None:
-        if not (condition() or self._world.run_until(self._world.now_ns + BUDGET_NS, condition)):
+        if not self._world.wait(BUDGET_NS, condition):
             raise Violation(failure)

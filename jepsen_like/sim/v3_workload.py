@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.check import v3_checkers
 from jepsen_like.check.result import Verdict
+from jepsen_like.check.ttls import drift_ns
 from jepsen_like.check.v3_history import ALL_KEYS, Method, Watch
 from jepsen_like.sim.v3_service import V3Service, WatchStream
 from kvraft.core.mvcc import errors, messages, snapshot, validation
@@ -57,8 +58,8 @@ KEYS: Final = tuple(b"%c/%d" % (prefix, number) for prefix in b"abc" for number 
 INTERVALS: Final = ((b"a/", b"a0"), (b"b/", b"b0"), (b"a/4", b"b/3"), (b"c/2", b"\0"), ALL_KEYS)
 TTLS_S: Final = (1, 2)
 MAX_RENEWAL_PAUSE_NS: Final = min(TTLS_S) * SECOND_NS * 11 // 10  # a few renewals are too late
-# A lease may expire this early, because log time can run too fast.
-EARLY_NS: Final = max(TTLS_S) * SECOND_NS * 3 // 100
+# A lease may expire this early, because the leader's monotonic clock drifts.
+EARLY_NS: Final = drift_ns(max(TTLS_S) * SECOND_NS)
 FIELDS: Final[dict[Method, str]] = {
     "Put": "put", "DeleteRange": "delete_range", "Txn": "txn", "Compact": "compaction",
     "LeaseGrant": "grant", "LeaseRevoke": "revoke",

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS
+from jepsen_like.check.ttls import MAX_DRIFT_PPM
 
 if TYPE_CHECKING:
     from jepsen_like.sim.trace import Recorder
@@ -25,7 +26,6 @@ INSPECT_EVERY: Final = 64  # events
 # Plans are numbered from -FIRST_PLAN, so they precede other actions that are due at the same time.
 FIRST_PLAN: Final = 1 << 60
 EPOCH_NS: Final = 1_795_000_000 * 1_000_000_000  # when every simulated run begins: late 2026
-MAX_DRIFT_PPM: Final = 5_000  # 0.5 %: far worse than any crystal
 
 
 class World:
@@ -96,6 +96,12 @@ class World:
         self.now_ns = max(self.now_ns, time_ns)
         return False
 
+    def wait(self, budget_ns: int, condition: Callable[[], object]) -> bool:
+        """Execute actions until the condition holds; False if that takes too long."""
+        return bool(condition()) or self.run_until(
+            self.now_ns + budget_ns, lambda: bool(condition())
+        )
+
     def render_trace(self) -> list[str]:
         return [
             f"{at_ns / SECOND_NS:10.6f}  " + " ".join(map(_show, parts))
@@ -112,12 +118,13 @@ class Clock:
     """The monotonic clock and the wall clock of one simulated machine.
 
     The monotonic clock drifts at a small rate that may change, and drives the ticks, with jitter.
-    The nemesis moves the wall clock by up to hours. Safety must not depend on either clock; only
-    the TTL guarantee does, within the drift.
+    It stops during a suspend. The nemesis moves the wall clock by up to hours. Safety must not
+    depend on either clock; only the TTL guarantee does, within the drift.
     """
 
     __slots__ = (
-        "_drift_ppm", "_rng", "_since_ns", "_start_ns", "_tick_ns", "_world", "wall_offset_ns",
+        "_drift_ppm", "_is_stopped", "_rng", "_since_ns", "_start_ns", "_tick_ns", "_world",
+        "wall_offset_ns",
     )  # fmt: skip
 
     def __init__(self, world: World, rng: random.Random, tick_ns: int, drift: bool) -> None:
@@ -127,11 +134,12 @@ class Clock:
         self._drift_ppm = rng.randint(-MAX_DRIFT_PPM, MAX_DRIFT_PPM) if drift else 0
         self._start_ns = rng.randrange(10**12)
         self._since_ns = 0
+        self._is_stopped = False
         self.wall_offset_ns = 0
 
     def monotonic_ns(self) -> int:
         """Nanoseconds since some unspecified moment; never goes back."""
-        passed_ns = self._world.now_ns - self._since_ns
+        passed_ns = 0 if self._is_stopped else self._world.now_ns - self._since_ns
         return self._start_ns + passed_ns + passed_ns * self._drift_ppm // 1_000_000
 
     def set_drift(self, ppm: int) -> None:
@@ -139,6 +147,17 @@ class Clock:
         self._start_ns = self.monotonic_ns()
         self._since_ns = self._world.now_ns
         self._drift_ppm = ppm
+
+    def set_stopped(self, is_stopped: bool) -> None:
+        """Stop or continue the monotonic clock."""
+        if is_stopped != self._is_stopped:
+            self.set_drift(self._drift_ppm)
+            self._is_stopped = is_stopped
+
+    def gain(self, gain_ns: int) -> None:
+        """Add to both clocks at once what weeks of drift would; no run can last that long."""
+        self._start_ns += gain_ns
+        self.wall_offset_ns += gain_ns
 
     def wall_ns(self) -> int:
         """Nanoseconds since 1970, by this machine's wall clock."""

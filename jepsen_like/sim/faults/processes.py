@@ -1,4 +1,4 @@
-"""Process and machine faults: pauses, kills, power cuts, and clocks that jump or drift.
+"""Process and machine faults: pauses, kills, power cuts, and clocks that jump, drift or stop.
 
 Kills and power cuts can happen at any step or disk call, also during recovery.
 """
@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import SECOND_NS
+from jepsen_like.check.ttls import MAX_DRIFT_PPM
 from jepsen_like.sim.disk import MODES
-from jepsen_like.sim.world import MAX_DRIFT_PPM
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
@@ -71,6 +71,13 @@ def pause(cluster: Cluster, *, member: int) -> None:
         victim.pause()
 
 
+def suspend(cluster: Cluster, *, member: int) -> None:
+    """Pause the machine, as for a migration or a closed lid; its monotonic clock stops."""
+    victim = cluster.members.get(member)
+    if victim is not None and victim.up:
+        victim.suspend()
+
+
 def resume(cluster: Cluster, *, member: int) -> None:
     victim = cluster.members.get(member)
     if victim is not None:
@@ -99,6 +106,8 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "crash in recovery": crash_in_recovery,
     "pause": pause,
     "heal pause": resume,
+    "suspend": suspend,
+    "heal suspend": resume,
     "clock jump": wall_jump,
     "clock drift": drift,
 }
@@ -200,6 +209,23 @@ def _draw_pause(chooser: FaultChooser) -> None:
         chooser.later(ms, "heal pause", member=member.number)
 
 
+def _suspend(chooser: FaultChooser, numbers: list[int]) -> None:
+    ms = chooser.rng.choice((200, 300, 800, 800, 3000))
+    for number in numbers:
+        chooser.act("suspend", member=number)
+        chooser.later(ms, "heal suspend", member=number)
+
+
+def _draw_suspend(chooser: FaultChooser) -> None:
+    member = chooser.leader_or_any()
+    if member is not None:
+        _suspend(chooser, [member.number])
+
+
+def _draw_suspend_majority(chooser: FaultChooser) -> None:
+    _suspend(chooser, chooser.majority())
+
+
 def _jump(chooser: FaultChooser, number: int) -> None:
     rng = chooser.rng
     seconds = rng.choice((-HOUR_S, -1, 1, HOUR_S, rng.randint(-HOUR_S, HOUR_S)))
@@ -237,6 +263,8 @@ DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "cut power to majority": _draw_power_majority,
     "cut power to all": _draw_power_everywhere,
     "pause": _draw_pause,
+    "suspend": _draw_suspend,
+    "suspend majority": _draw_suspend_majority,
     "clock jump": _draw_wall_jump,
     "clock jump on all": _draw_wall_jumps,
     "clock drift": _draw_drift,
