@@ -13,6 +13,7 @@ import gc
 import logging
 import os
 import signal
+import socket
 import tempfile
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
@@ -224,3 +225,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     extend_nightly_timeouts(config, items)
     if hasattr(config, "workeroutput"):
         config.workeroutput["left_out"] = sorted(config.stash[LEFT_OUT])
+
+
+@pytest.fixture
+def host_names(monkeypatch):
+    """Extra host names for the resolver, each with a list of addresses."""
+    known = {}
+    look_up = socket.getaddrinfo
+
+    def find(host, number, *how, **more):
+        if host not in known:
+            return look_up(host, number, *how, **more)
+        if more.get("flags", 0) & socket.AI_NUMERICHOST:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [found for each in known[host] for found in look_up(each, number, *how, **more)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", find)
+    return known

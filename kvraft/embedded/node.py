@@ -359,10 +359,14 @@ class Node(DirectKeys, Generic[M]):
 
         Raises TimeoutError, or NodeStopped if the node stops meanwhile.
         """
-        async with asyncio.timeout(timeout_s):
-            # The member has no event for this, and it takes a few milliseconds.
-            while not self.running_member.member.is_ready():  # noqa: ASYNC110
-                await asyncio.sleep(_POLL_S)
+        try:
+            async with asyncio.timeout(timeout_s):
+                # The member has no event for this, and it takes a few milliseconds.
+                while not self.running_member.member.is_ready():  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_S)
+        except TimeoutError:
+            problem = f"the node {self.name} is not ready after {timeout_s} s"
+            raise TimeoutError("; ".join((problem, *self._starter.peer_warnings))) from None
         self._resume_held_watches()
 
     def pause(self) -> None:

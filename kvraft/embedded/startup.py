@@ -190,6 +190,8 @@ class NodeStarter:
         """Whether the last start had `join` and no data."""
         self.has_placeholder = False
         """Whether the last start found a single member that was created without a peer URL."""
+        self.peer_warnings: tuple[str, ...] = ()
+        """Why peers may be unable to reach the node's addresses."""
         self.memory = MemoryFiles() if settings.server.in_memory else None
         # `Cluster` gives its nodes a placeholder, also if they will use sockets.
         name, members = settings.server.name, settings.server.initial_cluster
@@ -212,6 +214,7 @@ class NodeStarter:
                 ListenGroup(server.listen_client_urls, backlog),
                 ListenGroup(server.listen_metrics_urls),
             )
+        self.peer_warnings = tuple(addresses.loopback_warnings(bound[0]))
         peers, clients, metrics = map(_listen_urls, bound)
         server = server._replace(
             listen_peer_urls=peers,

@@ -24,7 +24,7 @@ from kvraft.errors import Locked
 from tests.core.replica.machines import Adder
 from tests.server.inprocess import FaultyFiles
 from tests.support.loops import each_loop
-from tests.support.sockets import free_url
+from tests.support.sockets import closed_url, free_url
 
 
 @each_loop
@@ -282,3 +282,19 @@ async def test_log_is_kept_if_the_state_machine_returns_an_invalid_snapshot(
         await node.submit(b"1")
     assert "saved snapshot" in caplog.text
     await node.stop()
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+@pytest.mark.parametrize("host", ["debian", "127.0.0.1"])
+async def test_wait_ready_names_a_host_name_that_means_loopback(host_names, host):
+    host_names["debian"] = ["127.0.0.1"]
+    (port,) = free_ports(1)
+    peers = {"a": f"http://127.0.0.1:{port}", "b": closed_url()}
+    listen = f"http://{host}:{port}"
+    async with Node(
+        name="a", peer_url=peers["a"], listen_peer_urls=listen, initial_cluster=peers
+    ) as node:
+        with pytest.raises(TimeoutError, match="the node a is not ready after 0 s") as caught:
+            await node.wait_ready(0)
+    assert ("resolves to the loopback address" in str(caught.value)) == (host == "debian")

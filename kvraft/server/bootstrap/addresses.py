@@ -15,12 +15,13 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Mapping, Sequence
-from ipaddress import IPv6Address
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import IPv6Address, ip_address
 from typing import Any, Final, NamedTuple
 
 from kvraft.lib import system
 from kvraft.lib.net.urls import MAX_PORT, Address, parse_address
+from kvraft.lib.program.logs import logger
 from kvraft.lib.system import forks
 from kvraft.server.http.listener import bind_error
 
@@ -99,7 +100,21 @@ async def bind_all(*groups: ListenGroup) -> list[dict[str, Sockets]]:
     if problem is not None:
         close(*bound_groups)
         raise problem
+    for line in loopback_warnings(*bound_groups):
+        logger("etcdmain").warning("%s", line)
     return bound_groups
+
+
+def loopback_warnings(*bound_groups: SocketsByUrl) -> Iterator[str]:
+    """Warn of each host name that unexpectedly means loopback, as a Debian machine's own does."""
+    for url, sockets in (each for bound in bound_groups for each in bound.items()):
+        name, hosts = parse_address(url).host, [sock.getsockname()[0] for sock in sockets]
+        is_explicit = name in hosts or ":" in name or "localhost" in name.lower()
+        if hosts and not is_explicit and all(ip_address(host).is_loopback for host in hosts):
+            yield (
+                f"other machines cannot reach {url}, because {name} resolves to the loopback "
+                f"address {hosts[0]} here; listen on an IP address of this machine, or on 0.0.0.0"
+            )
 
 
 async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:

@@ -226,6 +226,8 @@ async def _check_listen_urls(settings: ServerSettings) -> list[Finding]:
                 findings.append(error(_bind_advice(outcome, url, flag)))
             else:
                 findings.append(ok(f"Can listen on {url}."))
+                for line in addresses.loopback_warnings({url: outcome}):
+                    findings.append(warning(f"{line}."))
                 addresses.close({url: outcome})
     return findings
 

@@ -32,23 +32,6 @@ def port():
     return free_ports(1)[0]
 
 
-@pytest.fixture
-def names(monkeypatch):
-    """Extra host names for the resolver, each with a list of addresses."""
-    known = {}
-    look_up = socket.getaddrinfo
-
-    def find(host, number, *how, **more):
-        if host not in known:
-            return look_up(host, number, *how, **more)
-        if more.get("flags", 0) & socket.AI_NUMERICHOST:
-            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [found for each in known[host] for found in look_up(each, number, *how, **more)]
-
-    monkeypatch.setattr(socket, "getaddrinfo", find)
-    return known
-
-
 @contextmanager
 def listener_at(host, number):
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -72,8 +55,8 @@ def test_wildcard_skips_the_family_that_another_url_binds(port):
 
 
 @pytest.mark.linux
-def test_repeated_address_is_bound_once(port, names):
-    names |= {"a": ["127.0.0.1", "127.0.0.1"], "b": ["127.0.0.1", "127.0.0.2"]}
+def test_repeated_address_is_bound_once(port, host_names):
+    host_names |= {"a": ["127.0.0.1", "127.0.0.1"], "b": ["127.0.0.1", "127.0.0.2"]}
     number = f"http://127.0.0.1:{port}"
     assert hosts_of(number, number) == [["127.0.0.1"]]
     assert hosts_of(f"http://a:{port}", f"http://b:{port}") == [["127.0.0.1"], ["127.0.0.2"]]
@@ -107,8 +90,8 @@ def test_binding_one_address_for_two_services_fails(port):
     addresses.close({url: sockets})
 
 
-def test_host_name_binds_only_its_local_addresses(port, names):
-    names |= {"both": [NONLOCAL_IP, "127.0.0.1"], "elsewhere": [NONLOCAL_IP]}
+def test_host_name_binds_only_its_local_addresses(port, host_names):
+    host_names |= {"both": [NONLOCAL_IP, "127.0.0.1"], "elsewhere": [NONLOCAL_IP]}
     assert hosts_of(f"http://both:{port}") == [["127.0.0.1"]]
     assert hosts_of(f"http://127.0.0.1:{port}", f"http://both:{port}") == [["127.0.0.1"], []]
     with pytest.raises(
@@ -119,8 +102,8 @@ def test_host_name_binds_only_its_local_addresses(port, names):
 
 @pytest.mark.parametrize("busy", ["127.0.0.1", "::1"])
 @needs_ipv6
-def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
-    names["both"] = ["127.0.0.1", "::1"]
+def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, host_names):
+    host_names["both"] = ["127.0.0.1", "::1"]
     with listener_at(busy, port):
         for host in ("both", "", "0.0.0.0", "[::]"):
             with pytest.raises(OSError, match="in use") as caught:
@@ -131,8 +114,8 @@ def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
 
 @pytest.mark.linux
 @needs_ipv6
-def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(names):
-    names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
+def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(host_names):
+    host_names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
     (bound,) = asyncio.run(addresses.bind_all(ListenGroup(["http://both:0", "http://127.0.0.1:0"])))
     first, second = ([sock.getsockname()[1] for sock in sockets] for sockets in bound.values())
     addresses.close(bound)
@@ -142,8 +125,8 @@ def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(names):
 
 
 @pytest.mark.linux
-def test_port_0_avoids_ports_that_are_taken_at_one_address(monkeypatch, names):
-    names["both"] = ["127.0.0.1", "127.0.0.2"]
+def test_port_0_avoids_ports_that_are_taken_at_one_address(monkeypatch, host_names):
+    host_names["both"] = ["127.0.0.1", "127.0.0.2"]
     bind, refused = addresses._bind, []
 
     def busy_at_first(spot, backlog):
@@ -175,8 +158,8 @@ def test_wildcard_binds_only_ipv4_if_ipv6_is_unavailable(monkeypatch, port):
             hosts_of(f"http://[::1]:{port}")
 
 
-def test_unknown_host_and_invalid_port_are_rejected(names):
-    names["unknown"] = ["no.such.host.invalid"]
+def test_unknown_host_and_invalid_port_are_rejected(host_names):
+    host_names["unknown"] = ["no.such.host.invalid"]
     with pytest.raises(OSError, match="listen tcp: lookup unknown: "):
         hosts_of("http://unknown:1")
     with pytest.raises(OSError, match="listen tcp: address 99999: invalid port"):
@@ -191,3 +174,21 @@ def test_ipv6_zone_is_passed_to_bind(port):
     assert caught.value.strerror == (
         f"listen tcp [fe80::1%lo]:{port}: bind: cannot assign requested address"
     )
+
+
+@pytest.mark.parametrize(
+    ("host", "is_warned"),
+    [("debian", True), ("localhost", False), ("app.localhost", False), ("127.0.0.1", False)],
+)
+def test_only_an_unexpected_loopback_name_is_a_warning(host_names, caplog, host, is_warned):
+    host_names["debian"] = host_names["app.localhost"] = ["127.0.0.1"]
+    ((first, *_),) = hosts_of(f"http://{host}:0")
+    assert first in ("127.0.0.1", "::1")
+    cause = "debian resolves to the loopback address 127.0.0.1 here"
+    assert [cause in line for line in caplog.messages] == [True] * is_warned
+
+
+def test_a_name_that_other_machines_can_reach_is_no_warning(host_names, caplog):
+    host_names["any"] = ["0.0.0.0"]
+    assert "0.0.0.0" in hosts_of("http://any:0")[0]
+    assert caplog.messages == []

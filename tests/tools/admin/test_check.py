@@ -102,6 +102,15 @@ def test_valid_settings_pass_without_creating_files(place):
     assert os.listdir(place.directory) == []
 
 
+def test_host_name_that_means_loopback_is_a_warning_and_no_error(place, host_names):
+    host_names["debian"] = ["127.0.0.1"]
+    assert "loopback" not in str(_examine(place))
+    url = place.peer.replace("127.0.0.1", "debian")
+    found = _examine(place, "--listen-peer-urls", url)
+    _only_finding(WARNING, found, f"cannot reach {url}, because debian resolves to the loopback")
+    assert _texts(ERROR, found) == []
+
+
 def test_server_cannot_start_on_the_data_of_a_state_machine(place):
     place.create_member(Request(Op.COMMAND, b"", b"command"))
     assert "cannot apply entry 2 " in _only_finding(ERROR, _examine(place), "state machine")
