@@ -8,6 +8,8 @@ PYTEST_DONT_REWRITE: a program that imports this before it calls pytest gets no 
 
 from __future__ import annotations
 
+import sys as _sys
+
 from kvraft import _moved
 
 # Importing this flag from `typing` would take several times as long as the rest of this module.
@@ -140,8 +142,17 @@ _LAZY |= {
     "Watch": "kvraft.client.watcher",
 }
 
+# name -> its module and its value, once it has been used
+_imported: dict[str, tuple[object, object]] = {}
+
 
 def _import_name(name: str) -> object:
+    if name in _imported:
+        # Coverage and `mock.patch.dict` unload modules, and the next import creates new classes.
+        # An exiting interpreter unloads modules too, but cannot import them again.
+        module, value = _imported[name]
+        if module is _sys.modules.get(_LAZY[name]) or _sys.is_finalizing():
+            return value
     from importlib import import_module
 
     # Earlier releases imported some subpackages as a side effect, so callers may still use them as
@@ -150,8 +161,9 @@ def _import_name(name: str) -> object:
         return import_module(f"kvraft.{name}")
     if name not in _LAZY:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(_LAZY[name]), name)
-    globals()[name] = value
+    module = import_module(_LAZY[name])
+    value = getattr(module, name)
+    _imported[name] = module, value
     return value
 
 

@@ -20,10 +20,6 @@ MAX_ENTRY_BYTES: Final = 30 << 20
 # large as a write.
 MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20
 
-# --- TLS ---------------------------------------------------------------------------------
-# `read_pem_file` reads at most this much of a file. A system's CA bundle has about 250 KB.
-MAX_PEM_BYTES: Final = 16 << 20
-
 # --- storage -----------------------------------------------------------------------------
 # A msgpack packer keeps its buffer, so it is replaced after packing a message larger than this.
 PACKER_BYTES: Final = 1 << 20

@@ -21,7 +21,9 @@ from typing import Final
 
 from kvraft.errors import KvraftError
 from kvraft.lib import system
-from kvraft.lib.limits import MAX_PEM_BYTES
+
+# `read_pem_file` reads at most this much of a file. A system's CA bundle has about 250 KB.
+MAX_PEM_BYTES: Final = 16 << 20
 
 _HOST_CA_DIRECTORY: Final = "/etc/ssl/certs"
 _HOST_CA_BUNDLES: Final = (
