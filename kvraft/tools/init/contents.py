@@ -77,12 +77,27 @@ ready() {
 }
 
 # rsync ignores an unknown owner, so id checks that the user exists.
+upload() {
+    label=$1; shift
+    copy "$label" --rsync-path="id kvraft >/dev/null && $sudo rsync" --chown=kvraft:kvraft "$@"
+}
+
+# The directory tls may be a link, which rsync follows only if it is the destination.
 update() {
-    copy "$1" --rsync-path="id kvraft >/dev/null && $sudo rsync" --chown=kvraft:kvraft \
-        --exclude=local.env "./$1"/* "$(bracket "$2"):/etc/kvraft/" || return
+    to=$(bracket "$2"):/etc/kvraft
+    upload "$1" --exclude=local.env --exclude=/tls "./$1"/* "$to/" &&
+        upload "$1/tls" --exclude=local.env "./$1/tls/." "$to/tls/" || return
     [ -n "$dry" ] || { remote "$2" "$apply"; return; }
     remote "$2" "$sudo cat /etc/kvraft/kvraft.env" | diff -u - "./$1/kvraft.env" || [ $? = 1 ]
 }
+
+# Whether a directory has this cluster's key: the current one, or a retired one that its CA signed.
+has_our_key() {
+    cmp -s prometheus/client.key "$1/client.key" && return
+    openssl verify -no_check_time -trusted ca/clients.pem "$1/client.pem" >/dev/null &&
+        [ "$(openssl pkey -in "$1/client.key" -passin pass: -pubout)" = \
+            "$(openssl x509 -in "$1/client.pem" -noout -pubkey)" ]
+} 2>/dev/null
 
 push() {
     case "${names:- $1} " in *" $1 "*) ;; *) return ;; esac
@@ -164,9 +179,14 @@ port={CLIENT_PORT}
 # A Prometheus on this machine gets the certificates only if it monitors this cluster.
 if [ -z "$names" ] && [ -e /etc/prometheus/client.key ] &&
     grep -qsFw {hosts} /etc/prometheus/prometheus.yml; then
-    copy prometheus --chown=prometheus:prometheus prometheus/ca.pem prometheus/client.* \\
-        /etc/prometheus/ && sync
-    report $? /etc/prometheus
+    if has_our_key /etc/prometheus; then
+        copy prometheus --chown=prometheus:prometheus prometheus/ca.pem prometheus/client.* \\
+            /etc/prometheus/ && sync
+        report $? /etc/prometheus
+    else
+        echo "skipped /etc/prometheus: cannot confirm that its client.key is this cluster's;" \\
+            "if Prometheus monitors this cluster, copy the files from $PWD/prometheus" >&2
+    fi
 fi
 if [ -n "$missed" ]; then
     echo "missed $missed; fix the errors above, and repeat $0${{1:+ $*}} before the next step" >&2

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import shutil
 import signal
 import ssl
@@ -707,7 +708,7 @@ STAND_INS = dict.fromkeys(("rsync", "curl", "sudo", "sync"), LOGGER) | {
 }
 
 
-def push(site, *words, failing="nothing", **variables):
+def push(site, *words, failing="nothing", script="push.sh", **variables):
     """Run `push.sh` with programs that only log their arguments."""
     tools, log = site.with_name("tools"), site.with_name("log")
     tools.mkdir(exist_ok=True)
@@ -716,7 +717,7 @@ def push(site, *words, failing="nothing", **variables):
         (tools / name).write_text(f"#!/bin/sh\n{text}")
         (tools / name).chmod(0o755)
     env = {"PATH": f"{tools}:{os.defpath}", "LOG": str(log), "FAILING": failing} | variables
-    command = [site / "push.sh", *words]
+    command = [site / script, *words]
     done = subprocess.run(command, cwd="/", env=env, capture_output=True, text=True, check=False)
     return done, log.read_text().splitlines()
 
@@ -726,8 +727,9 @@ def test_the_script_copies_to_each_machine_and_starts_only_on_request(site):
     assert init(site, "--observer", "edge=10.0.0.4") == 0
     done, calls = push(site)
     assert (done.returncode, done.stderr, len(done.stdout.splitlines())) == (0, "", 4)
-    assert calls[2].endswith(" ./b/kvraft.env ./b/tls [2001:db8::2]:/etc/kvraft/")
-    assert " 2001:db8::2 if systemctl is-active" in calls[3]
+    assert calls[3].endswith(" ./b/kvraft.env ./b/tls [2001:db8::2]:/etc/kvraft/")
+    assert calls[4].endswith(" ./b/tls/. [2001:db8::2]:/etc/kvraft/tls/")
+    assert " 2001:db8::2 if systemctl is-active" in calls[5]
     assert not [call for call in calls if "enable" in call]
     assert len([call for call in push(site, "--start")[1] if "systemctl enable" in call]) == 4
     for words in (["--help"], ["a", "typo"], ["--start", "--restart"]):
@@ -740,7 +742,7 @@ def test_the_script_uses_sudo_and_restarts_a_member_that_waits_to_start(site):
     done, calls = push(site, "--start", "a", REMOTE="runs", RSYNC_RSH="ssh -i 'my key'")
     assert done.stdout == "updated a on 10.0.0.1\n"
     assert "--rsync-path=id kvraft >/dev/null && " in calls[0]
-    assert calls[1].startswith("ssh -i my key 10.0.0.1 ")
+    assert calls[2].startswith("ssh -i my key 10.0.0.1 ")
     assert calls[-3:] == [
         "sudo -n systemctl restart --no-block kvraft",
         "sudo -n systemctl enable --quiet kvraft",
@@ -766,10 +768,10 @@ def test_the_script_names_a_way_to_new_settings_while_no_member_is_ready(site):
 
 @pytest.mark.ci
 def test_a_dry_run_shows_the_settings_and_changes_nothing(site):
-    done, (copy, remote) = push(site, "--dry-run", "--restart", "b")
+    done, (*copies, remote) = push(site, "--dry-run", "--restart", "b")
     assert (done.returncode, "updated" in done.stdout) == (0, False)
     assert "\n+ETCD_NAME=b\n" in done.stdout
-    assert " --dry-run " in copy
+    assert [" --dry-run " in copy for copy in copies] == [True, True]
     assert remote.endswith(" cat /etc/kvraft/kvraft.env")
 
 
@@ -787,7 +789,8 @@ def test_a_rolling_restart_stops_at_a_member_that_is_not_ready(site, failing, re
     done, calls = push(site, "--restart", failing=failing)
     assert (done.returncode, message in done.stderr) == (bool(message), True)
     assert "--noproxy * " in calls[0]
-    assert [call.split()[0] for call in calls if call[:4] != "curl"] == ["rsync", "ssh"] * restarted
+    programs = [call.split()[0] for call in calls if call[:4] != "curl"]
+    assert programs == ["rsync", "rsync", "ssh"] * restarted
 
 
 @pytest.mark.ci
@@ -798,6 +801,61 @@ def test_the_script_continues_after_a_failure_and_ends_with_what_it_missed(site,
     assert done.stdout == "updated b on 2001:db8::2\nupdated c on db.example.com\n"
     assert done.stderr.startswith("missed a on 10.0.0.1, d on 10.0.0.4; ")
     assert done.returncode == 1
+
+
+def push_to_prometheus(site):
+    """Return whether `push.sh` copies to `monitor` beside the site, and its stderr."""
+    script = site / "push-here.sh"
+    text = (site / "push.sh").read_text().replace("grep -qsFw", f"{shutil.which('grep')} -qsFw")
+    script.write_text(text.replace("/etc/prometheus", str(site.with_name("monitor"))))
+    script.chmod(0o755)
+    done, calls = push(site, script=script.name)
+    assert done.returncode == 0
+    return any("prometheus/client.key" in call for call in calls), done.stderr
+
+
+@pytest.mark.ci
+@pytest.mark.skipif(not shutil.which("openssl", path=os.defpath), reason="openssl is missing")
+def test_prometheus_gets_its_files_after_a_renewal_and_each_step_of_replacing_a_ca(site):
+    steps = ("--use-new-ca", "--drop-old-ca")
+    for step in ("--renew", "--retire=prometheus", *steps, "--retire-all", *steps):
+        shutil.copytree(site / "prometheus", site.with_name("monitor"), dirs_exist_ok=True)
+        assert init(site, step) == 0
+        assert push_to_prometheus(site) == (True, "")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("foreign", [["client.key"], ["client.key", "client.pem"]])
+def test_another_key_of_prometheus_is_kept_even_beside_the_clusters_ca(site, foreign):
+    other, monitor = site.with_name("other"), site.with_name("monitor")
+    assert init(other, *MEMBERS) == 0
+    shutil.copytree(site / "prometheus", monitor)
+    for name in foreign:
+        shutil.copy(other / "prometheus" / name, monitor)
+    is_copied, errors = push_to_prometheus(site)
+    assert not is_copied
+    assert errors.startswith(f"skipped {monitor}: ")
+
+
+@pytest.mark.ci
+@pytest.mark.skipif(not shutil.which("rsync"), reason="rsync is not installed")
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_the_tls_directory_is_created_or_stays_a_link(site, is_linked):
+    machine, secrets = site.with_name("machine"), site.with_name("secrets")
+    machine.mkdir()
+    if is_linked:
+        secrets.mkdir()
+        (machine / "tls").symlink_to(secrets)
+    # Repeat the script's calls with a local destination, and without the change of owner.
+    for call in push(site, "a")[1][:2]:
+        *words, to = re.sub(r"--rsync-path=.* --chown=\S+", "", call).split()
+        subprocess.run(
+            [*words, to.replace("10.0.0.1:/etc/kvraft", str(machine))], cwd=site, check=True
+        )
+    assert (machine / "tls").is_symlink() == is_linked
+    assert stat.S_IMODE((machine / "tls").stat().st_mode) == 0o700
+    for path in ("kvraft.env", "tls/peer.key"):
+        assert (machine / path).read_bytes() == (site / "a" / path).read_bytes()
 
 
 # --- replacing a CA -------------------------------------------------------------------------
