@@ -14,6 +14,7 @@ import glob
 import os
 import shutil
 import sys
+from hashlib import sha256
 from typing import Final
 from urllib.parse import quote
 
@@ -38,6 +39,8 @@ _UNIT_DIR: Final = "/etc/systemd/system"
 _WRITABLE_DIRS: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
 # A host cannot boot unless it can write its settings and its commands.
 _REQUIRED_OVERLAYS: Final = ("/etc", "/usr", programs.BIN_DIR)
+# Linux's limit on the length of a file name (NAME_MAX).
+_MAX_NAME_BYTES: Final = 255
 
 
 def enter(host_dir: str) -> None:
@@ -98,7 +101,7 @@ def _owns_machine() -> bool:
 def _mount_overlay(source: str, host_dir: str, option: str = "") -> bool:
     """Mount an overlay; False if the kernel rejects it. Raises ProgramFailed if it is required."""
     root = f"{host_dir}/root{source}"
-    layer = f"{host_dir}/layers/{quote(source, safe='')}"
+    layer = f"{host_dir}/layers/{_layer_name(source)}"
     upper, work = f"{layer}/upper", f"{layer}/work"
     for path in (root, upper, work):
         os.makedirs(path, exist_ok=True)
@@ -118,6 +121,12 @@ def _mount_overlay(source: str, host_dir: str, option: str = "") -> bool:
             f"lab where overlayfs is available, for example in a virtual machine\n{error}"
         ) from None
     return True
+
+
+def _layer_name(source: str) -> str:
+    """Return a file name for a path. Quoting makes a Cyrillic name three times as long."""
+    name = quote(os.fsencode(source), safe="")
+    return name if len(name) <= _MAX_NAME_BYTES else sha256(name.encode()).hexdigest()
 
 
 def _mount_directory(source: str, host_dir: str, option: str = "") -> None:

@@ -72,6 +72,15 @@ def test_root_in_a_container_gets_overlays_of_the_subdirectories(root):
     assert root.sh("cat /etc/hosts") == hosts
 
 
+def test_user_starts_a_lab_beside_a_mount_with_a_long_name(root):
+    directory = f"/srv/{'я' * 50}"
+    root.sh(f"mkdir {directory}; mount -t tmpfs none {directory}; echo mine >{directory}/notes")
+    lab = Lab(root, "user")
+    lab.up()
+    assert lab.sh("cat /srv/*/notes") == "mine\n"
+    lab.run("down")
+
+
 def test_directory_that_allows_no_overlay_is_read_only(root):
     root.reject_overlays("home")
     root.sh("echo mine >/home/notes; chown nobody /home /home/notes")
