@@ -82,6 +82,42 @@ def test_bash_completes_commands_flags_values_and_files(script, tmp_path):
     assert complete(script, "completion", "b") == ["bash"]
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--endpoints http : //a : 2379,http : //b : 2379",
+        "--endpoints = http : //[ :: 1] : 2379",
+        "--endpoints http : //me : word @ a -u me : word",
+        "--output = json --debug = true",
+    ],
+)
+def test_bash_completes_after_a_value_that_it_has_split(script, flags):
+    assert complete(script, *flags.split(), "upd") == ["update", "updatedir"]
+    assert complete(script, *flags.split(), "member", "l") == ["list"]
+
+
+@pytest.mark.ci
+@pytest.mark.skipif(not shutil.which("fish"), reason="fish is not installed")
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("--endpoints http://a:2379 upd", ["update", "updatedir"]),
+        ("-o json member li", ["list"]),
+        ("get upd", []),
+    ],
+)
+def test_fish_completes_one_command_after_the_value_of_a_flag(line, expected, tmp_path):
+    text = f"{kvraftctl('completion', 'fish').out}complete -C 'kvraftctl {line}'"
+    command = [shutil.which("fish"), "--no-config", "-c", text]
+    output = subprocess.check_output(command, text=True, env={"HOME": str(tmp_path)})
+    assert [each.split("\t")[0] for each in output.splitlines()] == expected
+
+
+def test_zsh_is_told_that_a_short_flag_takes_a_value():
+    assert "'-o=[" in kvraftctl("completion", "zsh").out
+
+
 def test_name_option_sets_the_completed_command():
     assert kvraftctl("completion", "bash", "--name", "etcdctl").out.endswith(
         "complete -F _etcdctl etcdctl\n"
