@@ -13,6 +13,7 @@ from contextlib import closing, contextmanager, suppress
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.client import options
 from kvraft.client.client import Client
 from kvraft.client.codec import without_downgrades
 from kvraft.client.errors import ClientError, KeyNotFound
@@ -175,6 +176,9 @@ async def _urls_of_store(context: Context, client: Client, pool: Pool, prefix: s
     key, token = f"{prefix}/0000000", secrets.token_hex(16)
     await client.set(key, token)
     urls, credentials = client.endpoints, context.credentials()
+    # The default endpoints are two ports of one member, and the second is often unused.
+    defaults = options.DEFAULT_ENDPOINTS.split(",")
+    optional = defaults[1:] if set(urls) == set(defaults) else []
     # A password is for the endpoints that the user named, not for all that members advertise.
     if context.syncs_endpoints and credentials is None:
         # An endpoint that cannot list the members may still serve keys.
@@ -187,7 +191,8 @@ async def _urls_of_store(context: Context, client: Client, pool: Pool, prefix: s
         try:
             response = await fetch(pool, url, path, CONNECT_TIMEOUT_S, "GET", credentials)
         except FETCH_ERRORS as error:
-            context.warn(f"skipping {url}: {error}")
+            if url not in optional:
+                context.warn(f"skipping {url}: {error}")
             return False
         if response.status == 404:
             context.warn(f"skipping {url}, because it does not serve this store's keys")

@@ -118,6 +118,16 @@ def test_bench_names_an_endpoint_that_it_skips():
 
 
 @pytest.mark.ci
+def test_bench_skips_the_unused_default_port_silently(monkeypatch):
+    with SyncNode(client_url="http://127.0.0.1:0") as node:
+        defaults = f"{node.client_url},{closed_url()}"
+        monkeypatch.setattr("kvraft.client.options.DEFAULT_ENDPOINTS", defaults)
+        words = ("bench", "--kinds=put", "--seconds=0.1", "--keys=1")
+        ran = kvraftctl("--endpoints", defaults, *words)
+    assert (ran.code, "skipping" in ran.err) == (0, False)
+
+
+@pytest.mark.ci
 def test_full_quota_is_not_blamed_on_permissions():
     with SyncNode(client_url="http://127.0.0.1:0", quota_backend_bytes=1 << 20) as node:
         ran = kvraftctl("--endpoints", node.client_url, "bench", "--value-bytes=100000")
