@@ -51,8 +51,16 @@ def parse_report(stats: object, status: int, readiness: str, metrics: str) -> Re
     return Report(member_id, start_time, problem, int(voters), parse_peers(metrics))
 
 
-def decide(members: Sequence[MemberRecord], stopping_id: str, reports: Sequence[Report]) -> Verdict:
-    """Allow the stop if a quorum of other voters is ready, and connected among themselves."""
+def decide(
+    members: Sequence[MemberRecord],
+    stopping_id: str,
+    reports: Sequence[Report],
+    failures: Mapping[str, str],
+) -> Verdict:
+    """Allow the stop if a quorum of other voters is ready, and connected among themselves.
+
+    `failures` has the error of each URL at which a request got no response.
+    """
     names = {member.id: member.name or member.id for member in members}
     # A report with other peers has another member list, or mixes the responses of two members.
     reports = [each for each in reports if each.peers.keys() == names.keys() - {each.member_id}]
@@ -67,7 +75,7 @@ def decide(members: Sequence[MemberRecord], stopping_id: str, reports: Sequence[
         if member.id == stopping_id:
             continue
         own = [each for each in reports if each.member_id == member.id]
-        if problem := _problem(member, own):
+        if problem := _problem(member, own, failures):
             findings.append(f"{names[member.id]} {problem}")
         else:
             ready[member.id] = own[0]
@@ -87,13 +95,16 @@ def decide(members: Sequence[MemberRecord], stopping_id: str, reports: Sequence[
     return Verdict(True, f"{needed}, and {listed} would remain", findings)
 
 
-def _problem(member: MemberRecord, reports: Sequence[Report]) -> str:
+def _problem(member: MemberRecord, reports: Sequence[Report], failures: Mapping[str, str]) -> str:
     """Return why a member does not count; empty if it does. Several URLs can reach one member."""
     if reports:
         return next((f"is not ready: {each.problem}" for each in reports if each.problem), "")
     if not member.client_urls:
         return "has never started, or has no client URL"
+    urls = (f"{url} ({failures[url]})" if url in failures else url for url in member.client_urls)
+    has_failed = any(url in failures for url in member.client_urls)
+    advice = "fix that" if has_failed else "check that kvraft runs there"
     return (
-        f"does not report its status at {', '.join(member.client_urls)}; "
-        "check that kvraft runs there, or add another URL of it to --endpoints"
+        f"does not report its status at {', '.join(urls)}; "
+        f"{advice}, or add another URL of it to --endpoints"
     )

@@ -54,6 +54,9 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         from kvraft_cli.commands import ok_to_stop  # slow to load
 
         return ok_to_stop.run(context, names[0])
+    # Other arguments are ignored, as in etcdctl. Here, a success would read as permission to stop.
+    if "ok-to-stop" in arguments:
+        raise Failure("ok-to-stop is an option; write --ok-to-stop NAME\n", BAD_ARGUMENTS)
     try:
         session = context.session(synchronised=False)
         found = list_members(session, limited=False)

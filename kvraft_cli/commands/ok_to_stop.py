@@ -69,7 +69,9 @@ async def _check(context: Context, given: dict[str, str | None], name: str) -> V
         only_given = any(given.values()) or not context.syncs_endpoints
         await cluster.commit_entry(endpoints if only_given else urls)
         reports = await asyncio.gather(*map(cluster.report, urls))
-    return decide(members, stopping_id, [each for each in reports if each is not None])
+    return decide(
+        members, stopping_id, [each for each in reports if each is not None], cluster.failures
+    )
 
 
 def _find_id(members: Sequence[MemberRecord], name: str) -> str:
@@ -89,6 +91,7 @@ class _Cluster:
         self._given = given
         self._began_s = time.monotonic()
         self._errors: dict[str, str] = {}  # by URL
+        self.failures: dict[str, str] = {}  # the errors without a response
 
     async def list_members(self) -> tuple[list[MemberRecord], list[str]]:
         """Return the members, and the given endpoints that have listed them."""
@@ -159,7 +162,7 @@ class _Cluster:
         try:
             response = await fetch(self._pool, url, path, timeout_s, method, credentials)
         except FETCH_ERRORS as error:
-            self._errors[url] = str(error)
+            self._errors[url] = self.failures[url] = str(error)
             return None
         if response.status != 200:
             self._errors[url] = describe_rejection(response.status, response.body)

@@ -90,3 +90,23 @@ def test_five_members_need_three_that_are_all_connected(cuts, code):
 def test_anything_but_one_name_is_a_usage_error(words):
     ran = kvraftctl("--endpoints", closed_url(), "cluster-health", "--ok-to-stop", *words)
     assert (ran.code, ran.out) == (1, "")
+
+
+def test_a_failed_request_is_reported_instead_of_a_guess():
+    dead = closed_url()
+    listed = [{"id": i, "name": f"m{i}", "clientURLs": [dead]} for i in "abc"]
+    ran, _ = check({"/v2/members": (200, {"members": listed})})
+    assert f"mb does not report its status at {dead} (" in ran.out
+    assert "refused" in ran.out
+    assert "check that kvraft runs" not in ran.out
+    # The expected error of the test write is not a failure.
+    ran, _ = check({"/c/metrics": (200, "")}, given="c")
+    assert "/c; check that kvraft runs there" in ran.out
+
+
+def test_the_option_without_dashes_is_rejected_and_other_words_are_ignored():
+    with Stub(lambda _: http_response(200, {"members": []})) as stub:
+        ran = kvraftctl("--endpoints", stub.url, "cluster-health", "ok-to-stop", "a")
+        assert ran == (1, "", "ok-to-stop is an option; write --ok-to-stop NAME\n")
+        ran = kvraftctl("--endpoints", stub.url, "cluster-health", "a")
+        assert ran.out == "cluster is unhealthy\n"
