@@ -151,6 +151,14 @@ ELECTION_STORM_FAULTS = (
 )  # fmt: skip
 
 
+# In this share of the runs without membership changes, members often have blank logs.
+WIPE_SHARE = 0.15
+WIPE_FAULTS = ("wipe disk in an outage", "crash in bootstrap")
+FAULTS_BESIDE_WIPES = (
+    "kill leader", "isolate leader", "partition", "pause", "slow disk", "consecutive snapshots",
+)  # fmt: skip
+
+
 # In this share of the runs, members are added, moved, removed and replaced.
 CHANGE_SHARE = 0.3
 # In this share of the runs, members constantly lag and need snapshots.
@@ -295,6 +303,19 @@ def with_small_log(rng: random.Random, config: SimConfig) -> SimConfig:
         memory_log_bytes=rng.choice((300, 2000, 10_000)),
         small_log_limits=True,
     )
+
+
+def with_wipes(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Replace the faults by wipes, crashing bootstraps and a few others, in some runs."""
+    if rng.random() >= WIPE_SHARE or config.change_every_ms or config.members < 3:
+        return config
+    others = tuple(name for name in FAULTS_BESIDE_WIPES if rng.random() < 0.5)
+    # The shortest timeouts let several outages fit into a run.
+    tick_ms, election_ms = TIMINGS[0]
+    return config._replace(
+        tick_ms=tick_ms, election_ticks=election_ms // tick_ms, calm_ms=0, safety_ms=8_000,
+        faults=WIPE_FAULTS + others, rates=(6, 6) + (1,) * len(others), fault_every_ms=100,
+    )  # fmt: skip
 
 
 def with_v3(rng: random.Random, config: SimConfig) -> SimConfig:

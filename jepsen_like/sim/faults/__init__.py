@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from jepsen_like.sim.faults import disks, network, observers, processes
+from jepsen_like.sim.faults import disks, network, observers, processes, wipes
 
 if TYPE_CHECKING:
     from jepsen_like.sim.faults.chooser import FaultChooser
 
 DRAWS: dict[str, Callable[[FaultChooser], None]] = (
-    processes.DRAWS | network.DRAWS | disks.DRAWS | observers.DRAWS
+    processes.DRAWS | wipes.DRAWS | network.DRAWS | disks.DRAWS | observers.DRAWS
 )
 ACTIONS: dict[str, Callable[..., None]] = (
     processes.ACTIONS | network.ACTIONS | disks.ACTIONS | observers.ACTIONS

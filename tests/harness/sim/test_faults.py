@@ -7,7 +7,7 @@ from inspect import signature
 import pytest
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
-from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SUSPEND_FAULTS, SimConfig
+from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SUSPEND_FAULTS, WIPE_FAULTS, SimConfig
 from jepsen_like.sim.faults import ACTIONS, DRAWS
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.nemesis import Action
@@ -19,13 +19,13 @@ POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 
 
 def test_every_fault_can_be_drawn_and_every_heal_has_its_fault() -> None:
-    assert {*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS} == set(DRAWS)
+    assert {*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS, *WIPE_FAULTS} == set(DRAWS)
     ends = {name.removeprefix("heal ") for name in ACTIONS if name.startswith("heal ")}
     assert ends <= set(ACTIONS)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", FAULTS + OBSERVER_FAULTS + SUSPEND_FAULTS)
+@pytest.mark.parametrize("name", FAULTS + OBSERVER_FAULTS + SUSPEND_FAULTS + WIPE_FAULTS)
 def test_simulation_passes_with_each_fault_alone(name: str) -> None:
     config = SimConfig(observers=2, faults=(name,), fault_every_ms=300, safety_ms=4000)
     run = Run(7, config)
