@@ -8,6 +8,7 @@ from jepsen_like.mutants import (
     catch_up,
     clocks,
     consensus,
+    emptied,
     layers,
     leases,
     membership,
@@ -25,6 +26,7 @@ from jepsen_like.mutants.mutant import Mutant
 MUTANTS: Final[tuple[Mutant, ...]] = (
     *consensus.MUTANTS,
     *reads.MUTANTS,
+    *emptied.MUTANTS,
     *membership.MUTANTS,
     *replica.MUTANTS,
     *clocks.MUTANTS,

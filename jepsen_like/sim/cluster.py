@@ -137,7 +137,8 @@ class Cluster:
         """The invariants that need more than one member."""
         if not self.config.check_core:
             return
-        invariants.check_cluster([member.replica.core for member in self.running()])
+        wiped = [member.number for member in self.members.values() if member.emptied]
+        invariants.check_cluster([member.replica.core for member in self.running()], wiped)
 
     def heal(self, members: list[Member]) -> int:
         """End all faults for these members, and stop the others permanently.

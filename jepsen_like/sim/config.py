@@ -313,7 +313,7 @@ def with_wipes(rng: random.Random, config: SimConfig) -> SimConfig:
     # The shortest timeouts let several outages fit into a run.
     tick_ms, election_ms = TIMINGS[0]
     return config._replace(
-        tick_ms=tick_ms, election_ticks=election_ms // tick_ms, calm_ms=0, safety_ms=8_000,
+        tick_ms=tick_ms, election_ticks=election_ms // tick_ms, calm_ms=0, safety_ms=6_000,
         faults=WIPE_FAULTS + others, rates=(6, 6) + (1,) * len(others), fault_every_ms=100,
     )  # fmt: skip
 

@@ -12,10 +12,11 @@ from __future__ import annotations
 from itertools import combinations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.core.raft import emptied
 from kvraft.core.raft.ready import Role
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Container, Sequence
 
     from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.core import RaftCore
@@ -211,8 +212,11 @@ def check_delta(before: CoreState, after: CoreState) -> None:
             raise _violation(me, "a leader shortened its log")
 
 
-def check_cluster(cores: Sequence[RaftCore]) -> None:
-    """Raise InvariantViolation unless these members of one cluster agree with each other."""
+def check_cluster(cores: Sequence[RaftCore], wiped: Container[int] = ()) -> None:
+    """Raise InvariantViolation unless these members of one cluster agree with each other.
+
+    `wiped`: the members that have lost their data at some time.
+    """
     leaders: dict[int, int] = {}
     for core in cores:
         if core.role is Role.LEADER:
@@ -220,8 +224,20 @@ def check_cluster(cores: Sequence[RaftCore]) -> None:
             if other != core.member_id:
                 raise _violation(core.member_id, f"{other:x} leads the same term")
             _check_leader_completeness(core, cores)
+        if core.member_id not in wiped:
+            _check_intact(core, cores)
     for one, another in combinations(cores, 2):
         _check_pair(one, another)
+
+
+def _check_intact(intact: RaftCore, cores: Sequence[RaftCore]) -> None:
+    """Check that no member could take this one for emptied, not even after a crash."""
+    me = intact.member_id
+    # The log shows a received snapshot before the disk has it, and no longer the entries before it.
+    if intact.installing is None and emptied.is_disk_blank(intact):
+        for core in cores:
+            if emptied.emptied_voters(core, {me}):
+                raise _violation(me, f"an intact voter counts as emptied at {core.member_id:x}")
 
 
 def _check_leader_completeness(leader: RaftCore, cores: Sequence[RaftCore]) -> None:

@@ -13,6 +13,7 @@ class ElectionState:
     """A member's election timer, and the replies that it counts. Each map is by voter."""
 
     __slots__ = (
+        "blank_voters",
         "elapsed",
         "poll",
         "pre_votes",
@@ -33,6 +34,8 @@ class ElectionState:
         # Replies to its candidacy in the current term, with its own vote once that is durable.
         # They are kept during the next pre-vote. Empty on a follower or leader.
         self.votes: dict[int, bool] = {}
+        # The senders of those replies that were blank when they replied (see `emptied`).
+        self.blank_voters: set[int] = set()
         # Replies to its pre-vote for the next term. Empty unless it is a pre-candidate.
         self.pre_votes: dict[int, bool] = {}
         # Its leader was reported down, and has been silent since. Only on a follower with a leader.

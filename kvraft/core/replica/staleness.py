@@ -39,6 +39,11 @@ HISTORY_MISMATCH: Final = (
 # With these reasons, a member is apart from the cluster, so it cannot even reach the leader.
 MISMATCHES: Final = (WRONG_CLUSTER, HISTORY_MISMATCH)
 STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
+EMPTIED_PEER: Final = (
+    "a member has returned without its data, so it does not count for the quorum. Start the missing"
+    " members or, if they are lost, run kvraft force-new-cluster on an intact member (see"
+    " docs/members.md)"
+)
 
 
 class Staleness:
@@ -89,6 +94,11 @@ class Staleness:
         core = self._replica.core
         is_late = self._stalled_ticks * self._tick_ms >= self._replica.settings.request_timeout_ms
         return is_late and core.leader != 0 and core.commit == self._commit
+
+    def is_blocked_by_emptied_peer(self) -> bool:
+        """True if there is no leader, and a voter has lost its data."""
+        core = self._replica.core
+        return core.leader == 0 and bool(core.emptied_voters())
 
     def _is_out_of_space(self) -> bool:
         """True while the disk is full, and afterwards until the member has caught up."""

@@ -232,12 +232,10 @@ async def _require_never_run(
     Such a log remains beneath a disk that was mounted while the member waited for its peers.
     """
     from kvraft.server.bootstrap.replay import latest_members
-    from kvraft.server.bootstrap.running_cluster import query_all
+    from kvraft.server.bootstrap.running_cluster import query_others
 
     own_id = recovered.identity.member_id
-    members = latest_members(recovered, store)
-    others = [url for one in members if one.id != own_id for url in one.peer_urls]
-    views = await query_all(others, limits.BOOTSTRAP_PROBE_S, context)
+    views = await query_others(latest_members(recovered, store), own_id, context)
     if any(view.has_run(own_id, in_memory=settings.in_memory) for view in views):
         raise start_refused(_UNUSED_LOG % (format_id(own_id), settings.data_dir))
 

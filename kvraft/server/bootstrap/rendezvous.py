@@ -229,7 +229,15 @@ def _chosen_ids(responses: Responses, own: Proposal) -> dict[str, int]:
     # A copy of the seed, such as in a disk image, may have outlived the member's data.
     if any(remote.has_seen(own.member_id) for remote in remotes):
         return {}
+    # A failed `try_admit` may have removed this ID, which a lagging peer would still list.
+    left = {
+        remote.cluster_id
+        for remote in remotes
+        if all(member.id != own.member_id for member in remote.members)
+    }
     for remote in remotes:
+        if remote.cluster_id in left:
+            continue
         chosen = {member.name: member.id for member in remote.members}
         unchanged = ids.cluster_id(chosen.values()) == remote.cluster_id
         if unchanged and chosen.keys() == responses.keys() and chosen[own.name] == own.member_id:

@@ -165,6 +165,14 @@ async def query_all(
     return [found for found in responses if found]
 
 
+async def query_others(
+    members: Iterable[MemberInfo], own_id: int, context: ContextSource | None
+) -> list[RemoteCluster]:
+    """Return the views of the other members that respond."""
+    urls = [url for one in members if one.id != own_id for url in one.peer_urls]
+    return await query_all(urls, limits.BOOTSTRAP_PROBE_S, context)
+
+
 class JoinedCluster(NamedTuple):
     """This member's IDs, and the peers that it knows before it has read the log."""
 
@@ -185,8 +193,7 @@ async def join(
 ) -> JoinedCluster:
     """Get this member's identity from the cluster that it was added to. Raises JoinError."""
     remote, own = await _find_own_member(initial_cluster, own_name, context)
-    others = [url for one in remote.members if one.id != own.id for url in one.peer_urls]
-    for view in (remote, *await query_all(others, limits.BOOTSTRAP_PROBE_S, context)):
+    for view in (remote, *await query_others(remote.members, own.id, context)):
         # A connection is no evidence here, because `--check` and an interrupted join make one too.
         if view.has_run(own.id, in_memory=in_memory):
             # Votes and entries that others rely on were lost with its disk.

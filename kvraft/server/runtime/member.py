@@ -29,7 +29,7 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.replica import DISK_FULL
-from kvraft.core.replica.staleness import HISTORY_MISMATCH_PREFIX, STALLED
+from kvraft.core.replica.staleness import EMPTIED_PEER, HISTORY_MISMATCH_PREFIX, MISMATCHES, STALLED
 from kvraft.core.storage import Identity
 from kvraft.core.store.marks import contradict
 from kvraft.core.store.store import Store
@@ -434,6 +434,11 @@ class Member:
         # it.
         if self._replica.disk_full:
             return DISK_FULL
+        if self.rejection_reason in MISMATCHES:
+            return self.rejection_reason
+        # This is the cause of any staleness, so it comes first.
+        if self._driver.staleness.is_blocked_by_emptied_peer():
+            return EMPTIED_PEER
         if self.rejection_reason:
             return self.rejection_reason
         if self._driver.staleness.is_stalled():

@@ -30,12 +30,20 @@ from kvraft.core.raft.message import (
     VoteReply,
 )
 from kvraft.core.raft.settings import RaftSettings
+from kvraft.errors import DataLost
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from kvraft.core.raft.message import Message
     from kvraft.core.raft.ready import Persist
+
+STARTED = b"started "  # and a member's ID: the payload that publishes its start
+
+
+def started_in(entries: Iterable[Entry]) -> frozenset[int]:
+    payloads = (entry.data for entry in entries if entry.data.startswith(STARTED))
+    return frozenset(int(payload.removeprefix(STARTED)) for payload in payloads)
 
 
 class FixedTimeouts:
@@ -81,10 +89,12 @@ class Host:
             entries=list(disk.entries),
             applied=disk.snapshot.index if disk.snapshot else 0,
         )
+        self.core.set_started(started_in(self.state))
         self.seen = invariants.observe(self.core)
 
     def payloads(self) -> list[bytes]:
-        return [entry.data for entry in self.state if entry.data and not entry.kind]
+        found = (entry.data for entry in self.state if entry.data and not entry.kind)
+        return [payload for payload in found if not payload.startswith(STARTED)]
 
     def check(self) -> None:
         invariants.check(self.core)
@@ -106,6 +116,11 @@ class Disk:
         if self.entries:
             return self.entries[-1].index
         return self.snapshot.index if self.snapshot else 0
+
+    def committed(self) -> list[Entry]:
+        """The entries that a start applies at once."""
+        known = [entry for entry in self.entries if entry.index <= self.hard_state.commit]
+        return self.snapshot_state + known
 
     def write(self, persist: Persist, snapshot_state: list[Entry]) -> None:
         if persist.snapshot is not None:
@@ -147,6 +162,7 @@ class Cluster:
         self.delayed: list[Message] = []
         self.queue: deque[Message] = deque()
         self.sent: Counter[str] = Counter()
+        self.wiped: set[int] = set()
         self.snapshots: dict[SnapshotMeta, list[Entry]] = {self.base: []}
         for member in membership.voters + membership.learners:
             disk = Disk()
@@ -234,7 +250,12 @@ class Cluster:
             sender.core.report_snapshot(message.to, True)
             sender.check()
         else:
-            host.core.step(message)
+            try:
+                host.core.step(message)
+            except DataLost:
+                if message.to not in self.wiped:
+                    raise
+                self.crash(message.to)
         host.check()
 
     # --- the driver ----------------------------------------------------------------------
@@ -275,6 +296,7 @@ class Cluster:
         if meta is not None:
             host.state = list(self.snapshots[meta])
             host.core.snapshot_restored(meta)
+            host.core.set_started(started_in(host.state))
         host.core.persisted(persist)
         host.check()
 
@@ -284,6 +306,7 @@ class Cluster:
             if entry.kind == EntryKind.CONFIG:
                 host.core.apply_conf_change(decode_conf_change(entry.data))
         if committed:
+            host.core.set_started(host.core.started | started_in(committed))
             host.core.applied_to(committed[-1].index)
 
     def settle(self) -> None:
@@ -295,7 +318,7 @@ class Cluster:
             while self.queue:
                 self.deliver(self.queue.popleft())
                 busy = True
-            invariants.check_cluster([host.core for host in self.up()])
+            invariants.check_cluster([host.core for host in self.up()], self.wiped)
             if not busy:
                 return
         raise AssertionError("the cluster never becomes idle")
@@ -324,6 +347,24 @@ class Cluster:
 
     def crash(self, member: int) -> None:
         self.hosts[member].up = False
+
+    def wipe(self, member: int) -> None:
+        """The member stops, and its next start is like its first. Its connections end."""
+        self.crash(member)
+        self.wiped.add(member)
+        disk = self.hosts[member].disk = Disk()
+        if member in self.base.membership.voters:
+            disk.snapshot, disk.hard_state = self.base, HardState(1, 0, 1)
+        lost = [message for message in (*self.queue, *self.delayed) if message.to == member]
+        self.queue = deque(message for message in self.queue if message.to != member)
+        self.delayed = [message for message in self.delayed if message.to != member]
+        for message in lost:
+            self.deliver(message)
+
+    def publish(self, member: int, leader: RaftCore) -> None:
+        """Have the leader propose the start of this member, if the member may report it."""
+        if self.core(member).may_report_start():
+            leader.propose([STARTED + b"%d" % member])
 
     def restart(self, member: int) -> None:
         self.hosts[member].start()

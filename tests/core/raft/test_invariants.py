@@ -14,6 +14,7 @@ from kvraft.core.raft.entry import Entry, Membership, SnapshotMeta
 from kvraft.core.raft.invariants import WINDOW, InvariantViolation
 from kvraft.core.raft.log import RaftLog
 from kvraft.core.raft.read_index import ReadRound
+from kvraft.core.raft.settings import RaftSettings
 from tests.core.raft.cluster import Cluster
 from tests.core.raft.drive import THREE, member
 
@@ -200,3 +201,12 @@ def test_a_leader_needs_only_the_commits_of_members_up_to_its_term() -> None:
 def test_logs_match_up_to_their_last_common_entry(one, other, commit, violation) -> None:
     cores = [changed(member(terms=terms), {"commit": commit}) for terms in (one, other)]
     expect(violation, invariants.check_cluster, cores)
+
+
+def test_blank_voter_may_count_as_started_only_if_it_was_wiped():
+    cluster = Cluster((1, 2, 3), settings=RaftSettings(1, initial_term=1))
+    cores = [host.core for host in cluster.up()]
+    expect(None, invariants.check_cluster, cores)
+    cluster.core(1).set_started(frozenset({2}))
+    expect("member 2: an intact voter counts as emptied at 1", invariants.check_cluster, cores)
+    expect(None, invariants.check_cluster, cores, {2})

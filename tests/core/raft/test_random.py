@@ -1,8 +1,9 @@
 """Seeded runs of whole clusters under every fault at once; the seed is part of a failure's name.
 
 Messages are reordered, repeated and lost, links cut, disks slow, members crash (with or without
-completing a pending write), membership changes, logs are compacted, leadership moves.
-Safety is checked at every step. At the end, all faults are healed and the cluster must work again.
+completing a pending write) or lose their disks, membership changes, logs are compacted, leadership
+moves. Safety is checked at every step. At the end, all faults are healed and the cluster must work
+again.
 
 `Chaos` makes long runs from a new cluster, which is healthy for most of the time. `Explorer` makes
 short runs from states in which Raft is easy to get wrong, and orders single events.
@@ -13,6 +14,7 @@ from __future__ import annotations
 import os
 import random
 from collections import defaultdict
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgpack
@@ -24,7 +26,7 @@ from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry
 from kvraft.core.raft.errors import ProposalRefused
 from kvraft.core.raft.message import MESSAGE_KINDS, InstallSnapshot, from_wire
 from kvraft.core.raft.settings import RaftSettings
-from tests.core.raft.cluster import Cluster, Host
+from tests.core.raft.cluster import Cluster, Host, started_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,6 +50,7 @@ class Chaos:
             max_inflight_appends=rng.choice((1, 3, 512)),
             pre_vote=rng.random() < 0.7,
             check_quorum=rng.random() < 0.7,
+            initial_term=1,
         )
         self.cluster = Cluster(range(1, size + 1), settings=settings, seed=seed)
         if rng.random() < 0.2:  # mixed settings
@@ -55,6 +58,9 @@ class Chaos:
                 host.settings = host.settings._replace(pre_vote=rng.random() < 0.5)
                 host.start()
         self.changes = rng.random() < 0.6
+        self.wipes = rng.random() < 0.5
+        if self.wipes and size < 3:
+            self.changes = False
         self.begin_history()
         faults = rng.choice((0, 1, 1, 4))
         self.actions: list[tuple[int, Callable[[], None]]] = [
@@ -75,6 +81,8 @@ class Chaos:
             (1 * faults, self.crash),
             (1 * faults, self.partition),
             (1 * faults, self.unreachable),
+            (8 * self.wipes, self.publish),
+            (3 * self.wipes, self.wipe),
         ]
 
     def begin_history(self) -> None:
@@ -104,7 +112,7 @@ class Chaos:
 
     def check(self) -> None:
         cores = [host.core for host in self.cluster.up()]
-        invariants.check_cluster(cores)
+        invariants.check_cluster(cores, self.cluster.wiped)
         for host in self.cluster.up():
             core = host.core
             self.max_commit = max(self.max_commit, core.commit)
@@ -155,6 +163,12 @@ class Chaos:
 
     def round(self) -> None:
         for host in self.cluster.hosts.values():
+            # A wiped member exits as long as its leader counts on the lost entries.
+            if not host.up:
+                host.start()
+                for peer in self.cluster.up():
+                    if peer.core.role is Role.LEADER:
+                        peer.start()
             host.core.tick()
         self.cluster.settle()
         self.check()
@@ -241,6 +255,30 @@ class Chaos:
             host.disk.write(host.writing, self.cluster.snapshots[meta] if meta else [])
         self.cluster.crash(host.settings.member_id)
 
+    def publish(self) -> None:
+        host, leader = self.host(), self.leader_host()
+        if host and leader and host.core.member_id not in leader.core.started:
+            with suppress(ProposalRefused):
+                self.cluster.publish(host.core.member_id, leader.core)
+
+    def wipe(self) -> None:
+        """Lose a disk within the assumptions of guarantees.md, often while the others crash."""
+        cluster = self.cluster
+        member = self.rng.choice(list(cluster.hosts))
+        others = [host for number, host in cluster.hosts.items() if number != member]
+        intact = [host for host in others if host.core.member_id not in cluster.wiped]
+        # One of two voters may lose its disk too, since the other has every entry.
+        limit = 1 if self.changes else max(len(others) // 2, len(others) == 1)
+        if len(cluster.wiped | {member}) > limit or not all(
+            member in started_in(host.disk.committed()) for host in intact
+        ):
+            return
+        cluster.wipe(member)
+        if self.rng.random() < 0.7:
+            for host in others:
+                host.up = False
+            cluster.hosts[member].start()
+
     def restart(self) -> None:
         down = [host for host in self.cluster.hosts.values() if not host.up]
         if down:
@@ -281,6 +319,11 @@ class Chaos:
             return
         kind = self.rng.choice(list(ConfChangeKind))
         member = self.rng.randrange(1, MAX_MEMBERS + 1)
+        if self.wipes:
+            # As in the server, new members are learners first. A wiped voter stays a minority.
+            is_minimal = len(host.core.membership.voters) <= 3
+            if kind == ConfChangeKind.ADD_VOTER or (kind == ConfChangeKind.REMOVE and is_minimal):
+                kind = ConfChangeKind.ADD_LEARNER
         if kind in (ConfChangeKind.ADD_VOTER, ConfChangeKind.ADD_LEARNER):
             member = max(self.cluster.hosts) + 1
             if member > 12:
@@ -421,6 +464,48 @@ def follower_needs_a_snapshot(cluster: Cluster) -> None:
     cluster.snapshot(1)
 
 
+def all_started(cluster: Cluster) -> None:
+    """Every disk shows that every member has run."""
+    leader = cluster.elect(1)
+    for member in cluster.hosts:
+        cluster.publish(member, leader)
+    cluster.tick(2)
+
+
+def wiped_voter_and_lagging_peers(cluster: Cluster) -> None:
+    """A bare majority has committed entries, and one of its members has lost them."""
+    all_started(cluster)
+    cluster.isolate(*list(cluster.hosts)[len(cluster.hosts) // 2 + 1 :])
+    cluster.propose(1, b"a", b"b", b"c")
+    cluster.wipe(2)
+    for host in cluster.hosts.values():
+        host.start()
+
+
+def wiped_voter_needs_a_snapshot(cluster: Cluster) -> None:
+    all_started(cluster)
+    cluster.propose(1, b"a")
+    cluster.snapshot(1)
+    wiped_voter_and_lagging_peers(cluster)
+
+
+def deposed_leader_and_wiped_voter(cluster: Cluster) -> None:
+    """The voter has forgotten the successor, and the deposed leader has no reply from it."""
+    all_started(cluster)
+    cluster.isolate(3)
+    restart_and_elect(cluster, 1)
+    cluster.isolate(3)
+    cluster.tick(1)
+    cluster.heal()
+    cluster.isolate(1)
+    for host in cluster.up()[1:]:
+        host.start()
+    cluster.elect(2)
+    cluster.propose(2, b"a")
+    cluster.wipe(3)
+    cluster.hosts[3].start()
+
+
 START_STATES: Final = (
     entries_in_flight,
     one_candidate,
@@ -433,6 +518,9 @@ START_STATES: Final = (
     uncommitted_change,
     leader_removes_itself,
     follower_needs_a_snapshot,
+    wiped_voter_and_lagging_peers,
+    wiped_voter_needs_a_snapshot,
+    deposed_leader_and_wiped_voter,
 )
 
 
@@ -451,6 +539,7 @@ class Explorer(Chaos):
             max_append_bytes=rng.choice((1, 1 << 20)),
             pre_vote=rng.random() < 0.8,
             check_quorum=rng.random() < 0.5,
+            initial_term=1,
         )
         voters = range(1, rng.choice((3, 4, 5, 5)) + 1)
         self.cluster = Cluster(voters, settings=settings, seed=rng.getrandbits(32))
@@ -458,7 +547,7 @@ class Explorer(Chaos):
         self.cluster.heal()
         for host in self.cluster.hosts.values():
             host.slow = True
-        self.changes = True
+        self.changes, self.wipes = True, bool(self.cluster.wiped)
         self.begin_history()
         self.has_changed_members = self.cluster.core(1).membership != self.cluster.base.membership
         self.checked_commit = 1
@@ -525,9 +614,14 @@ class Explorer(Chaos):
             [(item.term, item.index) for item in (host.disk.snapshot, *host.disk.entries)]
             for host in hosts
         ]
+        voting = [
+            log
+            for member, log in zip(self.cluster.hosts, logs, strict=True)
+            if member not in self.cluster.wiped or log[-1][0] > 1
+        ]
         for log in logs:
             if committed not in log and log[0][1] < index:
-                votes = sum(log[-1] >= other[-1] for other in logs)
+                votes = sum(log[-1] >= other[-1] for other in voting)
                 assert 2 * votes <= len(logs), "a committed entry can still be lost"
 
     def deliver(self) -> None:

@@ -11,6 +11,8 @@ Commands (members are numbers, `#` starts a comment):
   propose M words...                  change M KIND MEMBER / read M CTX / transfer M [TO]
   snapshot M [KEEP]                   join M: an empty member comes up
   down A M...                         these members get evidence that A's process has exited
+  publish M...                        those that may, report their start; needs initial_term=1
+  wipe M                              it stops, and loses its disk
   count                               reset the message counts
   expect M QUANTITY [value...]        see `_quantity`; `any` in place of M: the leader
   expect refused REASON               the last propose, change or transfer raised this error
@@ -82,6 +84,13 @@ class Runner:
     def do_crash(self, *members: str) -> None:
         for member in members:
             self.cluster.crash(int(member))
+
+    def do_wipe(self, member: str) -> None:
+        self.cluster.wipe(int(member))
+
+    def do_publish(self, *members: str) -> None:
+        for member in members:
+            self.cluster.publish(int(member), self.cluster.leader())
 
     def do_down(self, subject: str, *members: str) -> None:
         for member in members:
@@ -185,6 +194,10 @@ class Runner:
             return " ".join(map(str, core.membership.voters))
         if name == "learners":
             return " ".join(map(str, core.membership.learners))
+        if name == "started":
+            return " ".join(map(str, sorted(core.started)))
+        if name == "emptied":
+            return " ".join(map(str, sorted(core.emptied_voters())))
         if name == "progress":
             return core.progress[int(arguments[0])].state.name.lower()
         assert name == "read", f"unknown quantity {name}"

@@ -6,6 +6,7 @@ import pytest
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.sim.config import OBSERVER_FAULTS, SimConfig
+from jepsen_like.sim.member import Member
 from jepsen_like.sim.run import Run
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import SnapshotMeta
@@ -70,16 +71,28 @@ def test_a_leader_without_a_majority_steps_down() -> None:
     end(run)
 
 
+def absence_until_compacted(run: Run, member: Member) -> None:
+    """Clients wait for the absent member, so a fixed time may bring too few writes."""
+    act(run, "partition", **isolation(run, member))
+    log, others = member.replica.core.log, followers(run, member)
+    assert run.world.run_until(
+        run.world.now_ns + 60 * SECOND_NS,
+        lambda: all(one.replica.core.log.compacted > log.last for one in others),
+    )
+    absence(run, member, 0)
+
+
 def test_long_partitioned_member_gets_a_snapshot_and_keeps_its_watchers() -> None:
     run, leader = started(QUIET._replace(think_ms=10, snapshot_count=50, watch_share=0.3))
     follower = followers(run, leader)[0]
     watches = [watch for watch in run.history.watches if watch.member == follower.number]
     assert watches
-    absence(run, follower, 5)
+    absence_until_compacted(run, follower)
     assert run.world.faults["snapshot sent"] >= 1
     assert follower.incarnation == 1
-    end(run)
+    # The liveness phase may kill this member, and so end its watches.
     assert any(watch.ended == "" and watch.events for watch in watches)
+    end(run)
 
 
 def test_ignored_snapshots_do_not_block_later_ones() -> None:
@@ -90,7 +103,7 @@ def test_ignored_snapshots_do_not_block_later_ones() -> None:
         meta = SnapshotMeta(core.log.last + beyond, core.term, core.membership)
         message = InstallSnapshot(follower.number, leader.number, core.term - 1, meta)
         follower.replica.receive_snapshot(message, Store())
-    absence(run, follower, 5)
+    absence_until_compacted(run, follower)
     assert run.world.faults["snapshot sent"] >= 1
     assert follower.replica.applied_index > leader.replica.applied_index - 50
 

@@ -1,0 +1,128 @@
+"""A member that starts empty before its peers loses no write, and its peers say why they wait."""
+
+import json
+import shutil
+from contextlib import AsyncExitStack, suppress
+
+import aiohttp
+import pytest
+import pytest_asyncio
+
+import kvraft
+from jepsen_like.cluster.members import free_ports, release_ports
+from kvraft.core import ids
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.server.bootstrap.rendezvous import Proposal, _chosen_ids
+from kvraft.server.bootstrap.running_cluster import RemoteCluster
+from tests.support.loops import TIMEOUT_S, until
+
+WARNING = "(b) has returned without its data"
+
+
+class Trio:
+    def __init__(self, directory, running):
+        self.directory, self.running = directory, running
+        self.ports = free_ports(6)
+        urls = [f"http://127.0.0.1:{port}" for port in self.ports]
+        self.peer_urls = dict(zip("abc", urls[:3], strict=True))
+        self.client_urls = dict(zip("abc", urls[3:], strict=True))
+
+    async def start(self, name, **options):
+        node = kvraft.Node(
+            self.directory / name,
+            name=name,
+            peer_url=self.peer_urls[name],
+            client_url=self.client_urls[name],
+            initial_cluster=self.peer_urls,
+            heartbeat_interval=20,
+            election_timeout=500,
+            **options,
+        )
+        self.running.push_async_callback(node.kill)
+        await node.start()
+        return node
+
+    async def health(self, name, query=""):
+        url = f"{self.client_urls[name]}/health{query}"
+        async with aiohttp.ClientSession() as session, session.get(url) as response:
+            return json.loads(await response.read())
+
+    async def lose_a_disk(self):
+        """Only `a` keeps a write that `b` has acknowledged. Returns `c`, which waits with `b`."""
+        a, b, c = [await self.start(name) for name in "abc"]
+        await until(lambda: len(c.running_member.replica.core.started) == 3)
+        # A write saves the commit index of the entries before it.
+        await write(c, "/before")
+        await c.kill()
+        await write(a, "/order")
+        await self.running.aclose()
+        shutil.rmtree(self.directory / "b")
+        b, c = await self.start("b"), await self.start("c")
+        await until(c.running_member.replica.core.emptied_voters)
+        assert b.running_member.replica.core.leader == c.running_member.replica.core.leader == 0
+        return c
+
+
+async def write(node, key):
+    while True:
+        with suppress(kvraft.DidNotHappen, kvraft.OutcomeUnknown):
+            return await node.set(key, "value")
+
+
+@pytest_asyncio.fixture
+async def trio(tmp_path):
+    async with AsyncExitStack() as running:
+        made = Trio(tmp_path, running)
+        yield made
+    release_ports(made.ports)
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_intact_member_names_the_cause_and_waits_for_the_third(trio, caplog):
+    c = await trio.lose_a_disk()
+    await until(lambda: WARNING in caplog.text)
+    health = await trio.health("c")
+    assert health["health"] == "false"
+    for text in health["reason"], caplog.text:
+        assert "without its data" in text
+        assert "tart the missing members" in text
+        assert "kvraft force-new-cluster" in text
+    assert caplog.text.count(WARNING) == 1
+    # A restart would not help, so a liveness probe must pass.
+    assert await trio.health("c", "?serializable=true") == {"health": "true"}
+
+    await trio.start("a")
+    await write(c, "/after")
+    assert (await c.get("/order")).value == "value"
+    assert "reason" not in await trio.health("c")
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_intact_member_can_be_forced_beside_the_emptied_one(trio):
+    c = await trio.lose_a_disk()
+    await c.stop()
+    c = await trio.start("c", force_new_cluster=True)
+    await c.wait_ready(TIMEOUT_S)
+    await write(c, "/after")
+    assert (await c.get("/before")).value == "value"
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_new_cluster_reports_no_emptied_member(trio, caplog):
+    a, _ = await trio.start("a"), await trio.start("c")
+    await write(a, "/before")
+    await write(await trio.start("b"), "/after")
+    assert "without its data" not in caplog.text
+
+
+def test_proposed_id_is_not_used_once_a_peer_has_removed_it():
+    members = [MemberInfo(number, name, (), ()) for number, name in enumerate("abc", 1)]
+    cluster_id = ids.cluster_id(member.id for member in members)
+    own = Proposal("c", 0, 3, [])
+    lagging = RemoteCluster(cluster_id, tuple(members), "2.3.0")
+    current = lagging._replace(members=tuple(members[:2]))
+    assert _chosen_ids({"a": lagging, "b": lagging, "c": own}, own) == {"a": 1, "b": 2, "c": 3}
+    assert _chosen_ids({"a": lagging, "b": current, "c": own}, own) == {}
