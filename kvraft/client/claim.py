@@ -8,6 +8,10 @@ The value identifies the holder, so it must be unique to each claim. A client th
 value resumes that key, which an earlier process or a request with a lost response has written. With
 `resume=False` it waits for such a key as for any other, so clients may share a value. Refreshes and
 deletes are conditional on the modified index, so they never affect another client's key.
+
+A preempted holder considers itself the holder until its TTL would have ended. So the preempting
+client adds that time to the key's TTL, and neither refreshes nor deletes the key meanwhile. The key
+then excludes other clients even if this one gives up or dies.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ from kvraft.client.held_lock import MutexBase
 from kvraft.client.lease import Lease
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time, clock_for
+from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time
 from kvraft.client.requests import stored_key
 from kvraft.client.watcher import resync_on_reconnect
 
@@ -54,7 +58,8 @@ class Claim(MutexBase):
     Claims with equal values do not exclude each other: each resumes the other's key.
 
     If `outranks(value)` is true for the current holder's value, the claim preempts that holder. It
-    then waits out the holder's remaining TTL: the holder may not notice its loss any earlier.
+    then waits out the holder's remaining TTL: the holder may not notice its loss any earlier. If
+    `acquire` ends during that wait, the key stays until it expires, after both TTLs.
     """
 
     _noun = "claim"
@@ -100,13 +105,10 @@ class _ClaimedKey:
         self._operations = operations
         self._value = value
         self._outranks = outranks
-        self._clock = clock_for(operations, clock)
         self._resume = resume
         # The created index of the key that was last acquired. With `resume=False`, clients may
         # share a value, so `_is_ours` also compares this index.
         self._created_index = 0
-        # After preempting a holder, `acquire` waits until this time, when that holder's TTL ends.
-        self._not_before_s = 0.0
         self._lease = Lease(operations, ttl, clock=clock)
         self._lease.on_lost = self._report_loss
         self.lost = self._lease.lost
@@ -132,7 +134,6 @@ class _ClaimedKey:
             try:
                 other = await self._try_acquire(replace=wait)
                 if other is None:
-                    await asyncio.sleep(max(0.0, self._not_before_s - self._clock()))
                     if self.remaining_s() > 0:
                         return True
                 elif not wait:
@@ -159,6 +160,7 @@ class _ClaimedKey:
 
     async def _try_acquire(self, *, replace: bool) -> Result | None:
         """Acquire the key and return None, or return the read that shows another holder."""
+        self.acquired_index = 0
         try:
             taken = await self._lease.create(self.key, self._value)
         except KeyExists:
@@ -168,15 +170,18 @@ class _ClaimedKey:
             if not found.node.dir and not self._is_ours(found.node):
                 if not replace or not self._outranks(found.value or ""):
                     return found
-                # The preempted holder considers itself the holder until its TTL would end.
                 holder_ttl_s = found.node.ttl or 0
-                self._not_before_s = self._clock() + holder_ttl_s
+            elif wait_s := self._preempted_ttl_s(found.node):
+                if not replace:
+                    return found
+                await asyncio.sleep(wait_s)
             taken = await self._operations.compare_and_swap(
                 self.key,
                 self._value,
                 prev_index=found.node.modified_index,
                 ttl=self._lease.ttl + holder_ttl_s,
             )
+            await asyncio.sleep(holder_ttl_s)
             await self._lease.adopt(taken.node)
         self.acquired_index = taken.node.modified_index
         self._created_index = taken.node.created_index
@@ -187,6 +192,15 @@ class _ClaimedKey:
             self._resume or node.created_index == self._created_index
         )
 
+    def _preempted_ttl_s(self, node: KeyNode) -> int:
+        """Return how long a holder that our key has preempted may still be working.
+
+        This is read from the key, because an earlier process may have preempted that holder.
+        """
+        if self.acquired_index or self._outranks is outranks_none:
+            return 0
+        return max(0, (node.ttl or 0) - self._lease.ttl)
+
     async def _wait_until_changed(self, other: Result) -> None:
         """Wait until the key is gone or has another value; most holders renew it by writing it."""
         watch = self._operations.watch(self.key, after_index=other.etcd_index)
@@ -196,11 +210,11 @@ class _ClaimedKey:
                     return
 
     async def _delete_if_ours(self) -> None:
-        """Delete the key if it is ours."""
+        """Delete the key if it is ours, unless a preempted holder may still be working."""
         while True:
             try:
                 node = (await self._operations.get(self.key, quorum=True)).node
-                if self._is_ours(node):
+                if self._is_ours(node) and not self._preempted_ttl_s(node):
                     await self._operations.compare_and_delete(
                         self.key, prev_index=node.modified_index
                     )

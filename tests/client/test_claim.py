@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
+from jepsen_like.sim.layers.fakes import Link
 from kvraft.client.claim import Claim, Outranks, outranks_none
-from kvraft.client.errors import LockLost
-from kvraft.testing.fakekeys import FakeKeys
+from kvraft.client.errors import LockLost, LockTimeout
+from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
 TTL = 3
+LONG_TTL = 30
 KEY = "/roles/boss"
 
 
@@ -92,3 +95,80 @@ async def test_release_keeps_a_key_overwritten_by_another_client() -> None:
         claim.check()
     await claim.release()
     assert keys.nodes[KEY].value == "them"
+
+
+def preempting(keys: FakeKeys | Link) -> Claim:
+    return Claim(keys, KEY, "b", ttl=TTL, outranks=lambda holder: holder == "a", clock=now)
+
+
+async def unreachable_holder(keys: FakeKeys) -> Claim:
+    """A holder with a longer TTL, which cannot notice that it is preempted."""
+    link = Link(keys)
+    holder = await Claim(link, KEY, "a", ttl=LONG_TTL, clock=now).acquire()
+    link.cut = True
+    return holder
+
+
+@pytest.mark.parametrize("dies", [False, True])
+@pytest.mark.parametrize("timeout_s", [0.035, 1, 2 * TTL])
+async def test_abandoned_preemption_admits_no_second_holder(timeout_s: float, dies: bool) -> None:
+    keys = FakeKeys()
+    holder, link, began_s = await unreachable_holder(keys), Link(keys), now()
+    waiting = asyncio.create_task(claim_on(keys, "c").acquire())
+    asyncio.get_running_loop().call_later(timeout_s, setattr, link, "cut", dies)
+    with pytest.raises(LockTimeout):
+        await preempting(link).acquire(timeout_s=timeout_s)
+    await waiting
+    assert not holder.held
+    assert now() < began_s + LONG_TTL + TTL + 1
+
+
+@pytest.mark.parametrize("value", ["b", "c"])
+async def test_successor_of_a_preempting_process_waits_for_the_first_holder(value: str) -> None:
+    """The successor is a restart with the same value, or preempts in turn."""
+    keys = FakeKeys()
+    holder, link = await unreachable_holder(keys), Link(keys)
+    first = asyncio.create_task(preempting(link).acquire())
+    await asyncio.sleep(1)
+    link.cut = True
+    first.cancel()
+    successor = claim_on(keys, value, lambda holder: holder < value)
+    assert not await successor.try_acquire()
+    await successor.acquire()
+    assert not holder.held
+    assert keys.tree(KEY).ttl == TTL
+
+
+@pytest.mark.parametrize(("number", "fault"), each_fault(4))
+async def test_preemption_waits_for_the_holder_despite_a_fault(number: int, fault: Fault) -> None:
+    keys = FakeKeys()
+    holder = await unreachable_holder(keys)
+    keys.faults = {len(keys.calls) + number: fault}
+    claim = await preempting(keys).acquire()
+    assert not holder.held
+    await claim.release()
+    assert keys.keys() == []
+
+
+async def test_short_attempts_complete_a_preemption_in_time() -> None:
+    keys = FakeKeys()
+    holder, claim = await unreachable_holder(keys), preempting(keys)
+    async with asyncio.timeout(LONG_TTL + 1):
+        while not claim.held:
+            with suppress(LockTimeout):
+                await claim.acquire(timeout_s=0.3)
+    assert not holder.held
+
+
+async def test_claim_that_cannot_preempt_resumes_a_key_with_a_longer_ttl_at_once() -> None:
+    keys = FakeKeys()
+    keys.put("create", KEY, "me", LONG_TTL)
+    assert await claim_on(keys, "me").try_acquire()
+
+
+async def test_holder_deletes_its_key_even_if_a_member_reports_a_longer_ttl() -> None:
+    keys = FakeKeys()
+    claim = await preempting(keys).acquire()
+    await keys.refresh(KEY, TTL + 1)
+    await claim.release()
+    assert keys.keys() == []
