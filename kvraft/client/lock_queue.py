@@ -162,8 +162,8 @@ _LOCAL_QUEUES: Final[WeakValueDictionary[tuple[int, str], _LocalQueue]] = WeakVa
 class QueueEntry:
     """One client's position in a queue, from `acquire()` to `release()`; reusable afterwards.
 
-    `new_mark` returns a unique value for the key. It is called on first use, because processes
-    that inherit an unused lock through a fork must not share a mark.
+    `new_mark` returns a unique value for the key. It is called once per acquisition, so processes
+    that inherit an unused lock through a fork share no mark.
     """
 
     def __init__(
@@ -243,6 +243,8 @@ class QueueEntry:
                 self._create_task = None
             self._unresolved_create_s = None
             self._may_have_duplicates = self._has_directory = False
+            # The next attempt must not adopt this one's key, whose deletion may be in flight.
+            self._mark = ""
 
     # --- queueing up ----------------------------------------------------------------------------
 

@@ -350,3 +350,20 @@ async def test_stray_keys_from_unknown_outcomes_do_not_block_their_owner(
     await keys.settle()
     others = [key for key in keys.keys(QUEUE_DIR) if keys.nodes[key].expires_s is None]
     assert not others
+
+
+@VIRTUAL
+async def test_key_whose_deletion_is_in_flight_is_not_used_again() -> None:
+    keys = FakeKeys()
+    lock = Lock(keys, "disk", ttl=30, clock=now)
+    first = (await lock.acquire()).key
+    keys.down = True
+    await lock.release()
+    keys.down = False
+    keys.faults = {len(keys.calls): Fault.LOST}
+    acquiring = asyncio.create_task(lock.acquire())
+    await asyncio.sleep(5)
+    await keys.delete(first)  # the late request of the release
+    await acquiring
+    assert lock.key != first
+    assert keys.keys() == [lock.key]
