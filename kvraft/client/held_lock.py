@@ -158,7 +158,8 @@ class LockBase:
         caller = CALLING_THREAD.get(asyncio.current_task())
         if caller is self._holder or caller in self._waiters:
             raise RuntimeError(
-                f"the {self._noun} {self.directory} cannot be acquired twice: it is not reentrant"
+                f"the {self._noun} {self.directory} cannot be acquired twice: it is not reentrant. "
+                "`with` acquires it too; for a timeout, use `try` and `finally` instead"
             )
         self._key_owners.add(self)
         wait = timeout_s is None or timeout_s > 0

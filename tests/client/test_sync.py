@@ -116,6 +116,9 @@ def test_threads_take_turns_with_one_lock(url: str, root: str) -> None:
             assert not pool.submit(lock.try_acquire).result()
             with pytest.raises(RuntimeError, match="not reentrant"):
                 lock.acquire()
+        with pytest.raises(RuntimeError, match="`try` and `finally`"), lock.acquire(timeout_s=5):
+            pass
+        assert lock.held
 
 
 def test_interrupted_acquire_does_not_leave_the_lock_held(url: str, root: str) -> None:
