@@ -17,6 +17,8 @@ WEIGHTED: Final = "WEIGHTED"
 """A capability that only kvraft-fleetd reports: whether its engine honors weights."""
 LEAVING: Final = "LEAVING"
 """The capability of a machine that is stopping its units to leave the fleet."""
+OUTCOME_UNKNOWN: Final = "the change may have been made"
+"""Ends the error of a fleetd whose write to the store has an unknown outcome."""
 
 LAB_URL_MARKER: Final = "/kvraft-lab"
 """Appears in the URL of every fleetd of a `kvraft lab`."""

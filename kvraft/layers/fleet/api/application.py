@@ -38,6 +38,7 @@ from kvraft.layers.fleet.api.resources import (
 )
 from kvraft.layers.fleet.backend import BackendError, UnitBackend
 from kvraft.layers.fleet.engine import EngineMetrics
+from kvraft.layers.fleet.model import OUTCOME_UNKNOWN
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import logger
@@ -281,7 +282,7 @@ def _translate_error(error: KvraftError) -> CallerError:
         return error
     if isinstance(error, OutcomeUnknown):
         return RequestRejected(
-            HTTPStatus.SERVICE_UNAVAILABLE, f"{STORE_UNREACHABLE}; the change may have been made"
+            HTTPStatus.SERVICE_UNAVAILABLE, f"{STORE_UNREACHABLE}; {OUTCOME_UNKNOWN}"
         )
     if isinstance(error, ClientError) and not isinstance(error, EtcdError):
         return RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)

@@ -13,8 +13,22 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.codec import JSON
 from kvraft.layers.fleet import requirements
-from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
-from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
+from kvraft.layers.fleet.ctl.driver import (
+    LATE_CHANGE_ADVICE,
+    DriverError,
+    NoFleetd,
+    UnitStatus,
+    Write,
+)
+from kvraft.layers.fleet.model import (
+    DESIRED_STATES,
+    OUTCOME_UNKNOWN,
+    DesiredState,
+    Fleet,
+    Machine,
+    Unit,
+    UnitState,
+)
 from kvraft.layers.fleet.records import text_field
 from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import Option, UnitFile
@@ -189,6 +203,8 @@ class ApiDriver:
                     f"cannot connect to kvraft-fleetd: {error.text}; {_connection_advice(error)}"
                 ) from None
             text = f"no response from kvraft-fleetd at {self._endpoint}: {error.text}"
+            if method != "GET":
+                text += f"; {OUTCOME_UNKNOWN}; {LATE_CHANGE_ADVICE}"
             raise DriverError(text) from None
 
 
@@ -224,6 +240,8 @@ def _raise_for_status(response: Response) -> None:
             f"googleapi: got HTTP response code {response.status} with body: {text}",
             response.status,
         ) from None
+    if str(message).endswith(OUTCOME_UNKNOWN):
+        message = f"{message}; {LATE_CHANGE_ADVICE}"
     raise ApiError(f"googleapi: Error {response.status}: {message}", response.status)
 
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.unit_file import UnitFile
 
-if TYPE_CHECKING:
-    pass
-
+# A later command that finds nothing to change writes nothing, so it cannot stop a late request.
+LATE_CHANGE_ADVICE: Final = (
+    "it may still take effect, even after a later command, so check the unit or machine afterwards"
+)
 
 Write = Callable[[bytes], object]
 

@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 
 from kvraft.client.client import Client
-from kvraft.client.errors import KeyNotFound, Unauthorized
+from kvraft.client.errors import KeyNotFound, OutcomeUnknown, Unauthorized
 from kvraft.client.loopthread import Portal
 from kvraft.client.model import Resync
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet import names as unit_names
-from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus, Write
+from kvraft.layers.fleet.ctl.driver import LATE_CHANGE_ADVICE, DriverError, UnitStatus, Write
 from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry import Registry
@@ -111,6 +111,8 @@ class StoreDriver:
         except Unauthorized as error:
             advice = f"pass --etcd-username and --etcd-password with access to {self._keys.root}"
             raise DriverError(f"{error}; {advice}") from None
+        except OutcomeUnknown as error:
+            raise DriverError(f"{error}; {LATE_CHANGE_ADVICE}") from None
         except KvraftError as error:
             raise DriverError(str(error)) from None
 

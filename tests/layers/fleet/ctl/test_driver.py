@@ -1,5 +1,6 @@
 """The drivers: responses of a fleetd, errors without one, and direct access to the store."""
 
+import asyncio
 import json
 import ssl
 from contextlib import closing
@@ -11,7 +12,7 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.ctl.api_driver import ApiDriver
 from kvraft.layers.fleet.ctl.connect import connect
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd
-from kvraft.layers.fleet.ctl.store_driver import newer_version
+from kvraft.layers.fleet.ctl.store_driver import StoreDriver, newer_version
 from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, LEGACY_FLAGS
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.unit_file import parse
@@ -20,6 +21,8 @@ from kvraft.lib.cli.flags import parse as parse_flags
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
 from kvraft.lib.versions import FLEET_VERSION
+from kvraft.testing import fakekeys
+from kvraft.testing.fakekeys import Fault
 from tests.layers.fleet.ctl.fakes import run, serving_once
 from tests.layers.fleet.fleets import KEYS
 from tests.support.scripted import Stub, http_response
@@ -138,6 +141,42 @@ def test_closed_connection_is_reported_as_no_response(tmp_path):
         result = run(f"--endpoint={endpoint}", "list-units")
     output = f"no response from kvraft-fleetd at {endpoint}: EOF\n"
     assert result.err == "Error retrieving list of units from repository: " + output
+
+
+def fleetd_error(message):
+    return http_response(503, {"error": {"code": 503, "message": message}})
+
+
+@pytest.mark.parametrize(
+    ("response", "may_take_effect"),
+    [
+        (None, True),
+        (fleetd_error("no etcd; the change may have been made"), True),
+        (fleetd_error("no etcd"), False),
+    ],
+)
+def test_unknown_outcome_says_to_check_the_unit(response, may_take_effect):
+    with (
+        Stub(lambda _request: response) as stub,
+        driver_for(stub.url) as driver,
+        pytest.raises(DriverError) as failed,
+    ):
+        driver.set_desired_state("web.service", DesiredState.LOADED)
+    assert ("check the unit" in str(failed.value)) == may_take_effect
+
+
+@pytest.mark.parametrize(("fault", "may_take_effect"), [(Fault.LATE, True), (Fault.REFUSED, False)])
+def test_unknown_outcome_at_the_store_says_to_check_the_unit(monkeypatch, fault, may_take_effect):
+    monkeypatch.setattr(fakekeys, "CALLER_TIMEOUT_S", 0)
+    store = fakekeys.FakeKeys({1: fault})
+    store.put("set", KEYS.job("web.service", "object"), "{}", None)
+    store.close = lambda: asyncio.sleep(0)
+    with (
+        closing(StoreDriver(store, KEYS, pytest.fail)) as driver,
+        pytest.raises(DriverError) as failed,
+    ):
+        driver.destroy("web.service")
+    assert ("check the unit" in str(failed.value)) == may_take_effect
 
 
 @pytest.mark.parametrize(
