@@ -340,10 +340,11 @@ class Daemon:
 
         Only this task uses the kernel, since a netlink socket serves one dump at a time.
         """
-        began_s = self._clock()
+        began_s = now_s = self._clock()
+        wanted: list[Lease] = []
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(REPAIR_INTERVAL_S):
+                async with asyncio.timeout(now_s + REPAIR_INTERVAL_S - self._clock()):
                     await self._leases_changed.wait()
             self._leases_changed.clear()
             if moved := await monitor.replacement(address):
@@ -366,6 +367,9 @@ class Daemon:
                 # The previous daemon may have known leases that their hosts are still recreating.
                 await sync.apply(leases, keep_inherited=now_s < began_s + self._hold_s)
                 self.ready.set()
+                wanted = leases
+            elif wanted:
+                await sync.apply(wanted, keep_inherited=True)
             # With a thousand hosts one pass takes a second; the loop has other work to do.
             await asyncio.sleep(SETTLE_S + 4 * (self._clock() - now_s))
 
