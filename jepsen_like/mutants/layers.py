@@ -6,11 +6,17 @@ import math
 from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, LayerRuns, Patch, define, replaces, wraps
+from kvraft.client.claim import _ClaimedKey
+from kvraft.client.election import LeaderChanges
+from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft.client.lock_queue import QueueEntry
 from kvraft.client.refresher import Refresher
 from kvraft.layers.confd import watcher
+from kvraft.layers.confd.backends.store import Store
+from kvraft.layers.confd.errors import retry_delay_s
 from kvraft.layers.confd.staged_file import ReloadMarker
 from kvraft.layers.confd.watcher import after_run
+from kvraft.layers.flannel import daemon
 from kvraft.layers.flannel.leases import LostLeases
 from kvraft.layers.fleet import agent
 from kvraft.layers.fleet.handover import Handover
@@ -53,6 +59,23 @@ async def _newer_order_overwritten(
     return done.node.modified_index
 
 
+@wraps(Registry, "_write")
+async def _unknown_outcome_reported_as_failure(original: Function, *arguments: Any) -> Any:
+    try:
+        return await original(*arguments)
+    except OutcomeUnknown:
+        raise DidNotHappen("no response") from None
+
+
+@wraps(LostMachines, "_move_due_s")
+def _given_up_late(original: Function, lost: LostMachines, since_s: float) -> Any:
+    return original(lost, since_s) + 6
+
+
+def _routes_repaired_late() -> list[Patch]:
+    return [(daemon, "REPAIR_INTERVAL_S", 10.9)]
+
+
 def _lost_leases_forgotten() -> list[Patch]:
     return [(LostLeases, "with_held", lambda _, leases, now_s: list(leases))]
 
@@ -66,6 +89,40 @@ async def _second_in_line_counts(original: Function, place: QueueEntry) -> Any:
 @replaces(Refresher, "_run")
 async def _lock_never_expires(refresher: Refresher) -> None:
     refresher.deadline_s = math.inf
+
+
+@replaces(_ClaimedKey, "_preempted_ttl_s")
+def _preempted_holder_forgotten(claimed: _ClaimedKey, node: Any) -> int:
+    return 0
+
+
+@wraps(QueueEntry, "release")
+async def _mark_reused(original: Function, place: QueueEntry) -> None:
+    mark = place._mark
+    await original(place)
+    place._mark = mark
+
+
+@wraps(QueueEntry, "_create")
+async def _key_outlasts_ttl(original: Function, place: QueueEntry) -> Any:
+    created = await original(place)
+    await place._operations.refresh(created.key, place._ttl + 1)
+    return created
+
+
+@wraps(LeaderChanges, "__anext__")
+async def _leader_announced_again(original: Function, changes: LeaderChanges) -> Any:
+    changes._has_yielded = False
+    return await original(changes)
+
+
+@replaces(Store, "_get")
+def _local_read(store: Store, key: str) -> Any:
+    return store._ensure_client().blocking.get(key, recursive=True, sorted=True)
+
+
+def _failed_run_retried_late() -> list[Patch]:
+    return [(watcher, "retry_delay_s", lambda error: retry_delay_s(error) and 5.0)]
 
 
 @replaces(ReloadMarker, "is_set")
@@ -109,6 +166,24 @@ MUTANTS: Final = (
         LayerRuns("fleet", "the registry has .* but the commands were"),
     ),
     define(
+        "a timeout counts as a failure",
+        "A command whose write has an unknown outcome reports that it changed nothing.",
+        _unknown_outcome_reported_as_failure,
+        LayerRuns("fleet", "the registry has .* but the commands were"),
+    ),
+    define(
+        "a failover is late",
+        "The units of a dead machine are rescheduled 6 s late.",
+        _given_up_late,
+        LayerRuns("fleet", "after one fault .* runs nowhere"),
+    ),
+    define(
+        "a route is restored late",
+        "A route that other software has deleted stays missing for almost 11 s.",
+        _routes_repaired_late,
+        LayerRuns("flannel", "has not restored"),
+    ),
+    define(
         "a lost lease ends the way",
         "A host removes the routes to hosts whose leases expired, although they are renewing "
         "them.",
@@ -126,6 +201,42 @@ MUTANTS: Final = (
         "A holder that cannot refresh its key keeps the lock after its TTL.",
         _lock_never_expires,
         LayerRuns("locks", "acquired what .* still hold"),
+    ),
+    define(
+        "a preempted holder is forgotten",
+        "A claim deletes or resumes its key while the holder that it preempted is still working.",
+        _preempted_holder_forgotten,
+        LayerRuns("locks", "acquired what .* still hold"),
+    ),
+    define(
+        "a released key is adopted",
+        "A lock adopts the key that it could not delete at its last release.",
+        _mark_reused,
+        LayerRuns("locks", "has fence \\d+ after", seeds=80),
+    ),
+    define(
+        "a lock outlasts its TTL",
+        "The key of a dead holder expires a second late.",
+        _key_outlasts_ttl,
+        LayerRuns("locks", "outlasts its TTL"),
+    ),
+    define(
+        "a leader is announced again",
+        "An observer reports the same leader again, for example after a lost connection.",
+        _leader_announced_again,
+        LayerRuns("locks", "was announced after"),
+    ),
+    define(
+        "confd reads locally",
+        "confd renders the stale keys of a lagging member.",
+        _local_read,
+        LayerRuns("confd", "older than before"),
+    ),
+    define(
+        "a failed run is retried late",
+        "A file that failed to render stays outdated for more than 5 s.",
+        _failed_run_retried_late,
+        LayerRuns("confd", "the file contains|last reloaded with"),
     ),
     define(
         "a failed run is forgotten",

@@ -1,9 +1,10 @@
 """confd under faults: keys change, the store fails or loses data, commands fail, confd is killed.
 
-Readers must always find a complete file, never an older one than before. Soon after the last fault
-the file must match the keys, and its service must have been reloaded. A restart changes nothing: a
-file is never replaced with the same content, and each replacement causes at most one reload that
-succeeds. Only `reload_retry` repeats a reload that has started.
+Readers must always find a complete file, never an older one than before, although local reads are
+stale. 5 s after each fault, the file must match the keys, and its service must have been reloaded.
+A restart or a lost connection changes nothing: a file is never replaced with the same content, and
+each replacement causes at most one reload that succeeds.
+Only `reload_retry` repeats a reload that has started.
 
 The updater is blocking code, so virtual time advances whenever it calls into the simulation.
 """
@@ -18,12 +19,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, cast
+from types import SimpleNamespace
+from typing import Any, Final, cast
 
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers.run import LayerRun
 from kvraft.client.errors import ReadFailed
+from kvraft.client.model import KeyNode, Result
 from kvraft.layers.confd.backends.listing import Change, Closed, Digests, Listing, NextChange, Read
+from kvraft.layers.confd.backends.store import Store
 from kvraft.layers.confd.commands import CommandError, CommandNotStarted, Commands
 from kvraft.layers.confd.resource import Resource
 from kvraft.layers.confd.update import RunSettings, Updater
@@ -43,7 +47,7 @@ LONGEST_S: Final = 20.0  # outage
 # A check or reload command takes at most this long.
 COMMAND_S: Final = 0.3
 RETRY_S: Final = 2.0  # `reload_retry` of the resource
-# The file must match its keys within this time after the last fault.
+# The file must match its keys within this time after each fault or change.
 CURRENT_S: Final = 5.0
 
 
@@ -67,6 +71,11 @@ class ConfdSim:
         self._run = run
         self._dest = dest
         self._outage_until_s = 0.0
+        self._outages = 0
+        self._disturbed_s = now()  # time of the last fault or change
+        # Reads go through confd's own backend, whose client is this object.
+        self._store = Store(["simulated"], cast(Any, None), plain=False)
+        self._store._client_thread = cast(Any, SimpleNamespace(blocking=self))
         # At the last check, the file showed the keys as of this index.
         self._shown = 0
         self._reloaded_with = ""  # what the service has been reloaded with
@@ -110,6 +119,7 @@ class ConfdSim:
     def _begin_outage(self) -> None:
         seconds = self._run.rng.uniform(0, LONGEST_S)
         self._outage_until_s = now() + seconds
+        self._outages += 1
         self._run.log(f"the store is away for {seconds:.1f} s")
 
     def _die(self) -> None:
@@ -133,6 +143,7 @@ class ConfdSim:
             time_s, happen = self._events.pop(0)
             self._set_clock(time_s)
             self.check_file()
+            self._disturbed_s = now()
             happen()
         self._set_clock(end_s)
         self.check_file()
@@ -145,6 +156,8 @@ class ConfdSim:
 
     def check_file(self) -> None:
         """Read the file, as an application may at any time."""
+        if now() >= max(self._disturbed_s, self._outage_until_s) + CURRENT_S:
+            self._check_current()
         if not self._dest.exists():
             return
         inode, text = self._dest.stat().st_ino, self._dest.read_text()
@@ -159,18 +172,14 @@ class ConfdSim:
         else:
             self.problems.append(f"the file is older than before: {text!r}")
 
-    def check_final_state(self) -> None:
-        """Raise Violation if the file is wrong although the faults ended a while ago."""
-        if self.problems:
-            raise Violation(self.problems[0])
+    def _check_current(self) -> None:
         wanted = text_of(self.values)
-        if self._dest.read_text() != wanted:
-            raise Violation(
-                f"the file contains {self._dest.read_text()!r}, but the keys require {wanted!r}"
-            )
-        if self._reloaded_with != wanted:
-            raise Violation(
-                f"the service was last reloaded with {self._reloaded_with!r}, not {wanted!r}"
+        text = self._dest.read_text() if self._dest.exists() else ""
+        if text != wanted:
+            self.problems.append(f"at {now():.1f} the file contains {text!r}, not {wanted!r}")
+        elif self._reloaded_with != wanted:
+            self.problems.append(
+                f"at {now():.1f} the service was last reloaded with {self._reloaded_with!r}"
             )
 
     # --- the store, as a `Backend` --------------------------------------------------------------
@@ -180,11 +189,18 @@ class ConfdSim:
         self.pass_time(READ_S)
         if now() < self._outage_until_s or (self.faulty and self._run.rng.random() < 0.1):
             self.pass_time(READ_TIMEOUT_S)
+            self._disturbed_s = now()
             raise ReadFailed("no answer")
-        return Listing(dict(self.values), self.index - self._lost_changes, self._digests())
+        listing = self._store.read(wanted)
+        return listing._replace(digests=_digests(listing.values))
 
-    def _digests(self) -> Digests:
-        return {"/app": hash(text_of(self.values))}
+    def get(self, key: str, *, quorum: bool = False, **_: bool) -> Result:
+        """Respond as a member does. While there are faults, it may lag by any amount."""
+        index, values = self.index - self._lost_changes, self.values
+        if self.faulty and not quorum:
+            index, values = self._run.rng.choice(self._backups)
+        files = tuple(KeyNode(name, value, False) for name, value in sorted(values.items()))
+        return Result("get", KeyNode(key, None, True, nodes=files), None, index)
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
         listing = self.read(wanted)
@@ -193,17 +209,18 @@ class ConfdSim:
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
         seen, lost = index + self._lost_changes, self._lost_changes
+        outages = self._outages
 
         def changed(wait_s: float | None) -> Change | None:
-            nonlocal seen, lost
+            nonlocal seen, lost, outages
             end_s = self._end_s if wait_s is None else now() + wait_s
-            while now() < self._outage_until_s or self.index <= seen:
+            while now() < self._outage_until_s or (self.index <= seen and outages == self._outages):
                 if now() >= end_s:
                     return None
                 self.pass_time(min(0.1, end_s - now()))
-            is_resync = lost != self._lost_changes
-            seen, lost = self.index, self._lost_changes
-            return Change(seen - lost, is_resync, self._digests() if is_resync else None)
+            is_resync = (lost, outages) != (self._lost_changes, self._outages)
+            seen, lost, outages = self.index, self._lost_changes, self._outages
+            return Change(seen - lost, is_resync, _digests(self.values) if is_resync else None)
 
         yield changed
 
@@ -227,6 +244,7 @@ class ConfdSim:
             on_start()
         if self.faulty and self._run.rng.random() < 0.1:
             self._run.log("the reload cannot be started")
+            self._disturbed_s = now()
             raise CommandNotStarted("out of processes")
         if not self.retries:
             # Without `reload_retry`, a reload that has started counts even if it fails.
@@ -244,6 +262,7 @@ class ConfdSim:
         self.pass_time(self._run.rng.uniform(0, COMMAND_S))
         if self.faulty and self._run.rng.random() < 0.1:
             self._run.log(f"the {what} fails")
+            self._disturbed_s = now()
             raise CommandError("exit status 1")
 
 
@@ -257,6 +276,10 @@ class NeverStopped(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         self._sim.pass_time(timeout or 0.0)
         return False
+
+
+def _digests(values: Mapping[str, str]) -> Digests:
+    return {"/app": hash(text_of(values))}
 
 
 def text_of(values: Mapping[str, str]) -> str:
@@ -278,7 +301,8 @@ async def execute(run: LayerRun) -> list[str]:
         while not _run_program(sim, resource):
             sim.change_during_absence()
             run.log("the program begins anew")
-        sim.check_final_state()
+    if sim.problems:
+        raise Violation(sim.problems[0])
     return sim.calls
 
 

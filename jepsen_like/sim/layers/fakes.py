@@ -1,19 +1,22 @@
 """Fakes for the layer simulations and their unit tests.
 
-They are fleet's backend and hosts, a store that can lose data, a link to it, and flannel's kernel.
+They are fleet's backend and hosts, a store that can stall or lose data, a link to it, and flannel's
+kernel.
 """
 
 from __future__ import annotations
 
 import asyncio
 import copy
+import math
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
 
 from jepsen_like.sim.layers.run import LayerRun
-from kvraft.client.errors import DidNotHappen
-from kvraft.client.model import Resync, WatchEvent
+from kvraft.client.errors import DidNotHappen, EtcdError, OutcomeUnknown
+from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.routes import Attachment, Entry, Tunnel
@@ -33,6 +36,9 @@ DEAD = RunState("loaded", "inactive", "dead")
 RUNNING = RunState("loaded", "active", "running")
 FAILED = RunState("loaded", "failed", "failed")
 STOPPING = RunState("loaded", "deactivating", "stop")
+# Clients reconnect within this time of each other. failures.md counts a machine as unresponsive if
+# it takes half of `agent_ttl`, and flannel.md allows ten seconds to reacquire a lease.
+RECONNECT_S = 2.0
 
 
 def unit(text: str = "") -> UnitFile:
@@ -204,11 +210,53 @@ class FakeBackend:
 
 
 class RestorableKeys(FakeKeys):
-    """A store that can return to an earlier state.
+    """A store whose disks can stall, and that can return to an earlier state.
 
-    Each watch of a `Link` then yields a Resync. The layers' real watches do that after every lost
-    connection, so it makes no difference whether the store keeps its cluster ID.
+    Each watch of a `Link` then yields a Resync, as after every lost connection. So it makes no
+    difference whether the store keeps its cluster ID.
     """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._disks = ""  # "full" or "hung" during a stall
+        self._pending_writes: list[Callable[[], Result]] = []
+
+    async def stall(self, run: LayerRun, seconds: float) -> None:
+        """The fault: reads and watches work, but no write commits and no key expires.
+
+        Full disks reject writes. With hung disks they time out, and most commit afterwards.
+        """
+        self._disks = run.rng.choice(("full", "hung"))
+        run.log(f"the store's disks are {self._disks} for {seconds:.1f} s")
+        self._next_expiry_s = math.inf
+        await asyncio.sleep(seconds)
+        self._disks, self._next_expiry_s = "", 0.0
+        if run.rng.random() < 0.5:
+            self.expire()
+        while self._pending_writes:
+            write = self._pending_writes.pop(0)
+            if run.rng.random() < 0.8:
+                with suppress(EtcdError):
+                    write()
+        self._wake()
+
+    def expire(self) -> None:
+        if self._disks:
+            self._next_expiry_s = math.inf
+        super().expire()
+
+    async def _run_with_fault(
+        self, name: str, action: Callable[[], Result], changes: bool = True
+    ) -> Result:
+        if not (self._disks and changes):
+            return await super()._run_with_fault(name, action, changes)
+        self.calls.append(name)
+        if self._disks == "full":
+            await asyncio.sleep(LATENCY_S)
+            raise DidNotHappen("no space left on device")
+        self._pending_writes.append(action)
+        await asyncio.sleep(CALLER_TIMEOUT_S)
+        raise OutcomeUnknown("no response")
 
     def backup(self) -> FakeKeys:
         saved = copy.copy(self)
@@ -230,12 +278,14 @@ class RestorableKeys(FakeKeys):
 
 
 class Link:
-    """One machine's link to a shared store. While it is `cut`, requests fail and watches stall;
-    missed events arrive afterwards.
+    """One machine's link to a shared store. While it is `cut`, requests fail and watches stall.
+
+    Missed events arrive afterwards, as after a delay, unless the connections were dropped.
     """
 
     def __init__(self, store: FakeKeys) -> None:
         self.store = store
+        self.connection = 0  # counts the dropped connections
         self.connected = asyncio.Event()
         self.connected.set()
 
@@ -246,6 +296,11 @@ class Link:
     @cut.setter
     def cut(self, cut: bool) -> None:
         (self.connected.clear if cut else self.connected.set)()
+
+    def drop_connections(self) -> None:
+        """Make each watch yield a Resync, as `resync_on_reconnect` does for all real layers."""
+        self.connection += 1
+        self.store._wake()
 
     def __getattr__(self, name: str) -> Any:
         async def request(*args: object, **more: object) -> object:
@@ -275,6 +330,11 @@ class _LinkedWatch(FakeWatch):
         self._link = link
         self._held: WatchEvent | Resync | None = None
         self._history = link.store.events
+        self._connection = link.connection
+
+    def _is_current(self) -> bool:
+        link = self._link
+        return self._history is link.store.events and self._connection == link.connection
 
     async def __anext__(self) -> WatchEvent | Resync:
         store = self._link.store
@@ -282,27 +342,30 @@ class _LinkedWatch(FakeWatch):
             self._held = await super().__anext__()
         elif self._held is None:
             await asyncio.sleep(LATENCY_S)
-        while self._held is None and self._history is store.events:
+        while self._held is None and self._is_current():
             self._held = store.next_event(self._key, self._recursive, self._after)
             self._after = self._held.index if self._held else max(self._after, store.index)
             if self._held is None:
                 await store.wait_for_news()
         await self._link.connected.wait()
         held, self._held = self._held, None
-        if held is None or self._history is not store.events:
-            self._history = store.events
-            return self.resync("the store was restored")
+        if held is None or not self._is_current():
+            self._history, self._connection = store.events, self._link.connection
+            return self.resync("reconnected")
         return held
 
 
-async def cut_links(links: Sequence[Link], seconds: float) -> None:
-    """Cut these links for a while, then put each back as it was."""
-    before = [link.cut for link in links]
-    for link in links:
-        link.cut = True
-    await asyncio.sleep(seconds)
-    for link, cut in zip(links, before, strict=True):
-        link.cut = cut
+async def cut_links(run: LayerRun, links: Sequence[Link], seconds: float) -> None:
+    """Cut these links for a while, then put each back as it was, one after another."""
+
+    async def cut(link: Link) -> None:
+        was_cut, link.cut = link.cut, True
+        if run.rng.random() < 0.7:
+            link.drop_connections()
+        await asyncio.sleep(seconds + run.rng.uniform(0, RECONNECT_S))
+        link.cut = was_cut
+
+    await asyncio.gather(*map(cut, links))
 
 
 class Host:

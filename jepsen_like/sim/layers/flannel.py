@@ -1,8 +1,8 @@
 """flannel under faults.
 
-Daemons are killed, hosts are cut off, routes are removed, and the store is unreachable or loses
-requests, all leases or other data. No daemon may ever remove the route to an existing host. Routes
-that others have removed must be restored soon, whether or not the store is reachable.
+Daemons are killed, hosts are cut off, routes are removed, and the store stalls, is unreachable, or
+loses requests, leases or other data. No daemon may ever remove the route to an existing host. A
+running daemon must restore each route that others have removed within 10 s, also without the store.
 
 A restart changes nothing, even if the lease has expired meanwhile: the host keeps its subnet file,
 device, MAC, address, entries and rules. A daemon does the same on SIGTERM as on SIGKILL: nothing.
@@ -31,14 +31,14 @@ from kvraft.layers.flannel.leases import key_name, read_listing
 from kvraft.layers.flannel.routes import Entry, FdbEntry, Neighbour, Route
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import read_subnet_file
-from kvraft.testing.fakekeys import FakeKeys
+from kvraft.testing.fakekeys import LATENCY_S, FakeKeys
 from kvraft.testing.virtual import now
 
 PREFIX: Final = "/coreos.com/network"
 CONFIG: Final = '{"Network": "10.5.0.0/16", "SubnetMax": "10.5.9.0", "Backend": {"Type": "%s"}}'
 EVENTS: Final = 20
 BETWEEN_S: Final = 8.0
-REPAIRED_S: Final = 11.0  # until a removed route is back
+REPAIRED_S: Final = 10.0  # until a removed route is back
 # All hosts must have a lease within this time. A rejected host waits a minute before it retries.
 COMPLETE_S: Final = 75.0
 # A lease gets this TTL so that it expires during a fault.
@@ -64,10 +64,10 @@ class Host:
 
     def start(self) -> None:
         kernel = cast(Kernel, self.kernel)
-        daemon = Daemon(
+        self.daemon = Daemon(
             self._options, self.link, kernel, self._rng, keep_rules=self._keep_rules, clock=now
         )
-        self.work = asyncio.create_task(daemon.run())
+        self.work = asyncio.create_task(self.daemon.run())
 
     async def _keep_rules(self, wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet]) -> None:
         self._rules.update(wanted)
@@ -119,6 +119,8 @@ class FlannelSim:
         # This maps each subnet to its host's address, from the time when all hosts were set up.
         self._known: dict[str, str] = {}
         self._setups: dict[Host, dict[str, object]] = {}  # from that time, too
+        self._repairing: Host | None = None  # the host from which routes were just removed
+        self._dropped: set[str] = set()  # the subnets that were given up since then
 
     def removed(self, host: Host, entry: Entry) -> None:
         """A daemon has removed something from its kernel."""
@@ -133,7 +135,7 @@ class FlannelSim:
             return [*found, f"subnets: {subnets}"]
         for host in self.hosts:
             others = {f"{net} at {at}" for net, at in subnets.items() if at != host.address}
-            if missing := others - host.reachable():
+            if host is not self._repairing and (missing := others - host.reachable()):
                 found.append(f"{host.address} has no route to {sorted(missing)}")
         return found
 
@@ -166,6 +168,7 @@ class FlannelSim:
         await host.kill()
         subnet = host.subnet
         del self._known[subnet]
+        self._dropped.add(subnet)
         with suppress(ClientError):  # the lease survives
             await self.store.refresh(f"{PREFIX}/subnets/{key_name(IPv4Network(subnet))}", SHORT_S)
         await asyncio.sleep(SHORT_S + 2 * LOST_LEASE_HOLD_S)
@@ -174,15 +177,37 @@ class FlannelSim:
         await wait_until_valid(REPAIRED_S, self.incomplete)
         self._known[subnet] = host.address
 
+    async def remove_routes(self, host: Host) -> None:
+        """Remove entries as other software would, and check that they return in time."""
+        rng, before = self.run.rng, host.reachable()
+        self._repairing, self._dropped = host, {one.subnet for one in self.hosts} - set(self._known)
+        entries = sorted(host.kernel.installed, key=str)
+        removed = rng.choice((entries, rng.sample(entries, min(1, len(entries)))))
+        self.run.log(f"other software removes {len(removed)} entries of {host.address}")
+        host.kernel.installed.difference_update(removed)
+        # The guarantee needs a daemon that runs, and has read the leases since its start.
+        daemon = None
+        while daemon is not host.daemon or host.work.done():
+            daemon = host.daemon
+            while not daemon.ready.is_set() and daemon is host.daemon:  # noqa: ASYNC110
+                await asyncio.sleep(LATENCY_S)
+            await asyncio.sleep(REPAIRED_S)
+        lost = before - host.reachable()
+        if missing := sorted(one for one in lost if one.split()[0] not in self._dropped):
+            self.problems.append(f"{host.address} has not restored {missing} at {now():.1f}")
+        self._repairing = None
+
     async def outage(self, seconds: float, hosts: list[Host]) -> None:
         """Cut some hosts off from the store for a while."""
         self.run.log(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
-        await cut_links([host.link for host in hosts], seconds)
+        await cut_links(self.run, [host.link for host in hosts], seconds)
 
     async def lose_leases(self) -> None:
-        """End all leases while no host can renew them."""
-        self.run.log("all leases end while the store is away")
-        for key in self.store.keys(f"{PREFIX}/subnets"):
+        """End all or some leases while no host can renew them."""
+        keys = self.store.keys(f"{PREFIX}/subnets")
+        keys = self.run.rng.choice((keys, self.run.rng.sample(keys, len(keys) // 2)))
+        self.run.log(f"{len(keys)} leases end while the store is away")
+        for key in keys:
             with suppress(ClientError):  # that lease survives
                 await self.store.refresh(key, SHORT_S)
         await self.outage(SHORT_S * 2, self.hosts)
@@ -230,20 +255,32 @@ async def _execute(sim: FlannelSim) -> None:
     sim.run.is_empty = False  # the daemons have routes to keep
     sim.backups.append(sim.store.backup())
     sim.store.faults = sim.run.request_faults(20, 50_000)
-    for _ in range(EVENTS):
+    faults = asyncio.create_task(_inject_faults(sim))
+    while not faults.done():
         await sim.run.pause(BETWEEN_S)
-        await _inject(sim, rng.choice(sim.hosts))
+        removal = asyncio.create_task(sim.remove_routes(rng.choice(sim.hosts)))
+        await asyncio.wait((faults, removal), return_when=asyncio.FIRST_COMPLETED)
+    await faults
     sim.store.faults = {}
     sim.run.log("all are well")
     await wait_until_valid(COMPLETE_S, sim.unleased)
+    await asyncio.wait((removal,), timeout=COMPLETE_S)
+    if not removal.done():
+        raise Violation("a daemon has exited, or does not become ready")
     await wait_until_valid(REPAIRED_S, sim.incomplete)
     if problems := sim.problems + sim.changed_setups():
         raise Violation("; ".join(problems))
 
 
+async def _inject_faults(sim: FlannelSim) -> None:
+    for _ in range(EVENTS):
+        await sim.run.pause(BETWEEN_S)
+        await _inject(sim, sim.run.rng.choice(sim.hosts))
+
+
 async def _inject(sim: FlannelSim, host: Host) -> None:
     rng = sim.run.rng
-    fault = rng.choice(("kill", "kill", "absent", "cut", "away", "routes", "leases", "data"))
+    fault = rng.choice(("kill", "kill", "absent", "cut", "away", "stall", "leases", "data"))
     if fault == "kill":
         sim.run.log(f"{host.address}: the daemon dies")
         await host.kill()
@@ -260,5 +297,4 @@ async def _inject(sim: FlannelSim, host: Host) -> None:
     elif fault == "data":
         await sim.lose_data()
     else:
-        sim.run.log(f"somebody removes all routes of {host.address}")
-        host.kernel.installed.clear()
+        await sim.store.stall(sim.run, rng.uniform(1, 60))

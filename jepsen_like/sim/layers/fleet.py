@@ -1,8 +1,8 @@
 """fleet under faults: whole daemons with engine and agent, and all kinds of units.
 
 The seed picks one of five scenarios. `anything`: an operator sends commands while machines crash,
-are cut off or leave, and the store loses requests or is unreachable. `the_store_alone`: only the
-store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet.
+are cut off or leave, and the store loses requests, stalls or is unreachable. `the_store_alone`:
+only the store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet.
 `restarts`: one daemon restarts, and its machine must run the same as one whose daemon does not.
 `data_loss`: the store returns to an earlier or empty state. In all five, a unit never starts on one
 machine before it has stopped on another, unless one of them was unreachable.
@@ -60,7 +60,6 @@ class FleetSim:
         self.names = [f"u{number}.service" for number in range(rng.randint(5, 12))]
         self.duplicates: list[str] = []
         self.has_started_unit = False
-        self.unknown_outcome_s: dict[str, float] = {}  # time of a unit's last unknown outcome
         self._healed_s = dict.fromkeys((host.name for host in self.hosts), 0.0)
         self._works: set[asyncio.Task[None]] = set()
 
@@ -93,6 +92,7 @@ class FleetSim:
 
     def _is_in_sync(self, host: Host) -> bool:
         """Whether a machine has been healthy long enough to know what others have taken over."""
+        # The guarantee of a single instance excludes a machine that was unresponsive.
         silent = host.link.cut or host.is_lost
         return not silent and now() - self._healed_s[host.name] > self.ttl_s + TAKEOVER_S
 
@@ -113,13 +113,14 @@ class FleetSim:
         """Make the store unreachable: requests fail, and watches stall."""
         self.run.log(f"the store is away for {seconds:.1f} s")
         self.store.down = True
-        await cut_links([host.link for host in self.hosts], seconds)
-        self.store.down = False
+        asyncio.get_running_loop().call_later(seconds, setattr, self.store, "down", False)
+        await cut_links(self.run, [host.link for host in self.hosts], seconds)
 
     def heal(self, host: Host) -> None:
         """Bring a machine back into the fleet, whatever was done to it."""
         if host.link.cut or host.is_lost:
             self._healed_s[host.name] = now()
+            host.link.drop_connections()
         host.link.cut = False
         host.start()
 
@@ -183,7 +184,7 @@ EVENTS: Final = 40
 BETWEEN_S: Final = 3.0  # two events, on average
 REQUESTS: Final = 5  # per command, at most
 GRACEFUL_FAULTS: Final = ("stop", "start", "start", "crash")
-ABRUPT_FAULTS: Final = ("kill", "power", "cut", "cut", "away")
+ABRUPT_FAULTS: Final = ("kill", "power", "cut", "cut", "away", "stall")
 
 
 def _needs(sim: FleetSim) -> str:
@@ -214,7 +215,10 @@ async def anything(sim: FleetSim) -> None:
     """Send commands while machines and requests fail."""
     sim.store.faults = sim.run.request_faults(30, 50_000)
     faults = GRACEFUL_FAULTS if sim.rng.random() < 0.4 else GRACEFUL_FAULTS + ABRUPT_FAULTS
-    for _ in range(EVENTS):
+    for event in range(2 * EVENTS):
+        # The faults continue for longer if they have not met a running unit yet.
+        if event >= EVENTS and sim.has_started_unit:
+            break
         await sim.run.pause(BETWEEN_S)
         if sim.rng.random() < 0.6:
             send_command(sim)
@@ -268,7 +272,6 @@ async def _command(sim: FleetSim, name: str) -> None:
             file = parse(f"[Service]\nExecStart=/bin/sleep {seconds}\n[X-Fleet]\n{needs}\n")
             command = commands.submit(name, file, desired)
         elif what == "want":
-            await asyncio.sleep(max(0.0, sim.unknown_outcome_s.get(name, 0.0) + LATE_S - now()))
             command = commands.set_desired_state(name, desired)
         else:
             command = commands.destroy(name)
@@ -278,8 +281,6 @@ async def _command(sim: FleetSim, name: str) -> None:
         sim.run.log(f"{name}: {what} {desired}")
         outcome = await command
         sim.run.log(f"{name}: {what} {desired}: {outcome}")
-        if outcome != DONE:
-            sim.unknown_outcome_s[name] = now()
 
 
 async def _ignore_errors(change: Awaitable[int]) -> None:
@@ -302,8 +303,12 @@ async def inject(sim: FleetSim, fault: str) -> None:
         await host.kill()
     elif fault == "power":
         await sim.power_off(host)
-    else:
+    elif fault == "away":
         await sim.outage(sim.rng.choice((1, 5, 15, 40)))
+    else:
+        stall = asyncio.create_task(sim.store.stall(sim.run, sim.rng.choice((1, 5, 15, 40))))
+        send_command(sim)
+        await stall
 
 
 # --- the store alone ------------------------------------------------------------------------------
@@ -322,7 +327,8 @@ async def the_store_alone(sim: FleetSim) -> None:
     steady = sim.rng.random() < 0.5
     for _ in range(OUTAGES):
         down_s, up_s = rhythm if steady else (sim.rng.choice(DOWN_S), sim.rng.choice(UP_S))
-        await sim.outage(down_s * sim.rng.uniform(0.7, 1.3))
+        outage = sim.rng.choice((sim.outage, sim.outage, partial(sim.store.stall, sim.run)))
+        await outage(down_s * sim.rng.uniform(0.7, 1.3))
         await asyncio.sleep(up_s * sim.rng.uniform(0.7, 1.3))
     await asyncio.sleep(sim.ttl_s + TAKEOVER_S)
     found = [
@@ -349,12 +355,14 @@ async def one_fault_at_a_time(sim: FleetSim) -> None:
         host = sim.rng.choice(sim.hosts)
         fault = sim.rng.choice((_killed, _off, _cut, _stopped, _crashed, _request_lost))
         sim.run.log(f"one fault: {host.name} {fault.__name__}")
-        slowest_s = max(host.backend.slow_s.values()) if fault in (_stopped, _crashed) else 0.0
+        stop_s = host.backend.slow_s if fault is _stopped else {}
         began_s = now()
-        await fault(sim, host)
-        await asyncio.sleep(max(0.0, began_s + sim.ttl_s + TAKEOVER_S + slowest_s - now()))
-        if missing := _missing(sim):
-            raise Violation(f"{now() - began_s:.1f} s after one fault {'; '.join(missing)}")
+        sim.begin(fault(sim, host))
+        for delay_s, name in sorted((stop_s.get(name, 0.0), name) for name in sim.names):
+            await asyncio.sleep(max(0.0, began_s + sim.ttl_s + TAKEOVER_S + delay_s - now()))
+            if not _runs_somewhere(sim, name):
+                raise Violation(f"{now() - began_s:.1f} s after one fault {name} runs nowhere")
+        await sim.done()
         sim.heal(host)
         await sim.converge()
 
@@ -387,14 +395,11 @@ async def _request_lost(sim: FleetSim, _: Host) -> None:
     sim.store.faults = {first + number: fault for number, fault in faults.items()}
 
 
-def _missing(sim: FleetSim) -> list[str]:
-    """Wanted units that run on no reachable machine."""
-    reachable = [host for host in sim.hosts if not (host.link.cut or host.is_lost)]
-    return [
-        f"{name} runs nowhere"
-        for name in sorted(sim.registry_state().units)
-        if not any(name in host.backend.running for host in reachable)
-    ]
+def _runs_somewhere(sim: FleetSim, name: str) -> bool:
+    """Whether a unit runs on a reachable machine."""
+    return any(
+        name in host.backend.running for host in sim.hosts if not (host.link.cut or host.is_lost)
+    )
 
 
 async def _settled(sim: FleetSim) -> None:

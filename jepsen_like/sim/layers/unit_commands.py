@@ -1,10 +1,9 @@
 """An operator's commands for fleet units, and the registry states that they can explain.
 
-An acknowledged command stays in effect until the next one. A command that definitely failed has
-changed nothing. One with an unknown outcome may have been applied, wholly or in part, or may still
-be applied for some seconds; but it never undoes what a later command wrote. At most it can recreate
-a destroyed unit, without starting it. Two such commands can also start it: one restores the
-content, the other the desired state. Concurrent commands may take effect in either order.
+A command that definitely failed has changed nothing. One with an unknown outcome may have been
+applied, wholly or in part, or may be applied at any later time. It never overwrites what a later
+command has changed, but it can recreate a destroyed unit. Otherwise an acknowledged command stays
+in effect until the next one. Concurrent commands may take effect in either order.
 """
 
 from __future__ import annotations
@@ -14,12 +13,13 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import permutations
 from typing import Final, NamedTuple
 
-from kvraft.client.errors import ClientError, DidNotHappen
+from kvraft.client.errors import ClientError, OutcomeUnknown
 from kvraft.layers.fleet.model import DesiredState, Unit
 from kvraft.layers.fleet.registry import Registry, UnknownUnit, WriteConflict
 from kvraft.layers.fleet.unit_file import UnitFile
 
 DONE: Final = "done"
+DESTROYED: Final = ""
 # A unit has at most this many concurrent commands, because more could explain nearly any state.
 AT_ONCE: Final = 2
 
@@ -27,6 +27,25 @@ AT_ONCE: Final = 2
 class UnitState(NamedTuple):
     file_hash: str
     desired: DesiredState | None
+    late_hashes: frozenset[str] = frozenset()
+    """The contents that requests in flight may still write; `DESTROYED` for a deletion."""
+    late_desired: frozenset[DesiredState] = frozenset()
+    """The desired states that requests in flight may still write."""
+
+    def changed(self, file_hash: str, desired: DesiredState) -> UnitState:
+        """The state after a command. Only a write makes earlier requests for its key fail."""
+        if file_hash != self.file_hash:
+            return UnitState(file_hash, desired)
+        if desired != self.desired:
+            return UnitState(file_hash, desired, self.late_hashes)
+        return self
+
+    def with_late_writes(self) -> set[UnitState | None]:
+        return {
+            None if file_hash == DESTROYED else self._replace(file_hash=file_hash, desired=desired)
+            for file_hash in (self.file_hash, *self.late_hashes)
+            for desired in (self.desired, *self.late_desired)
+        }
 
 
 Outcomes = Callable[[UnitState | None], set[UnitState | None]]
@@ -51,33 +70,41 @@ class UnitCommands:
         """Submit a unit file; returns the outcome."""
         new = UnitState(file.hash, desired)
 
+        def done(old: UnitState | None) -> set[UnitState | None]:
+            return {new if old is None else old.changed(file.hash, desired)}
+
         def partly(old: UnitState | None) -> set[UnitState | None]:
             if old is not None:
-                return {old, new, UnitState(file.hash, old.desired)}
+                return {
+                    old._replace(late_hashes=old.late_hashes | {file.hash}),
+                    UnitState(file.hash, old.desired, late_desired=old.late_desired | {desired}),
+                }
             if new not in self._late[name]:
                 self._late[name].append(new)
-            return {None, new, new._replace(desired=DesiredState.INACTIVE)}
+            inactive = UnitState(file.hash, DesiredState.INACTIVE)
+            return {None, inactive._replace(late_desired=frozenset({desired}))}
 
-        return await self._command(
-            name, self._registry.submit(name, file, desired), lambda _: {new}, partly
-        )
+        return await self._command(name, self._registry.submit(name, file, desired), done, partly)
 
     async def set_desired_state(self, name: str, desired: DesiredState) -> str:
         """Change a unit's desired state."""
 
         def done(old: UnitState | None) -> set[UnitState | None]:
-            return {None if old is None else old._replace(desired=desired)}
+            return {None if old is None else old.changed(old.file_hash, desired)}
 
         return await self._command(
             name,
             self._registry.set_desired_state(name, desired),
             done,
-            lambda old: {old} | done(old),
+            lambda old: {old and old._replace(late_desired=old.late_desired | {desired})},
         )
 
     async def destroy(self, name: str) -> str:
         return await self._command(
-            name, self._registry.destroy(name), lambda _: {None}, lambda old: {old, None}
+            name,
+            self._registry.destroy(name),
+            lambda _: {None},
+            lambda old: {old and old._replace(late_hashes=old.late_hashes | {DESTROYED})},
         )
 
     async def _command(
@@ -89,10 +116,10 @@ class UnitCommands:
             await command
         except UnknownUnit:
             outcomes, outcome = lambda _: {None}, DONE
-        except DidNotHappen:
-            outcomes, outcome = lambda old: {old}, "did not happen"
+        except OutcomeUnknown:
+            outcomes, outcome = unknown, "unknown"
         except (ClientError, WriteConflict) as error:
-            outcomes, outcome = unknown, f"perhaps: {type(error).__name__}"
+            outcomes, outcome = lambda old: {old}, f"failed: {type(error).__name__}"
         self._open[name] -= 1
         self._done[name].append(outcomes)
         if not self._open[name]:
@@ -111,13 +138,17 @@ class UnitCommands:
 
     def problems(self, units: Iterable[Unit]) -> list[str]:
         """Units whose state in the registry no command explains."""
-        there = {unit.name: UnitState(unit.file.hash, unit.desired) for unit in units}
+        there = {unit.name: (unit.file.hash, unit.desired) for unit in units}
         return [
             f"the registry has {there.get(name)} for {name}, but the commands were "
             f"{sorted(map(str, known))}"
             for name in sorted(self._possible)
-            if there.get(name) not in (known := self._may_be(name))
+            if there.get(name) not in (known := {one and one[:2] for one in self._may_be(name)})
         ]
+
+
+def _with_late_writes(states: set[UnitState | None]) -> set[UnitState | None]:
+    return states.union(*(one.with_late_writes() for one in states if one is not None))
 
 
 def _in_any_order(start: set[UnitState | None], commands: list[Outcomes]) -> set[UnitState | None]:
@@ -125,6 +156,6 @@ def _in_any_order(start: set[UnitState | None], commands: list[Outcomes]) -> set
     for each in permutations(commands):
         possible = start
         for command in each:
-            possible = {new for old in possible for new in command(old)}
+            possible = _with_late_writes({new for old in possible for new in command(old)})
         found |= possible
     return found

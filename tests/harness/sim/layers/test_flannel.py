@@ -53,3 +53,13 @@ async def test_new_daemon_waits_for_leases_that_are_being_reacquired(sim: Flanne
     await asyncio.sleep(2 * LOST_LEASE_HOLD_S)
     assert not sim.problems
     assert not await sim.incomplete()
+
+
+async def test_routes_are_restored_while_the_lost_leases_cannot_be_written(sim: FlannelSim) -> None:
+    for key in sim.store.keys(f"{PREFIX}/subnets"):
+        await sim.store.refresh(key, SHORT_S)
+    sim.store.down = True
+    await asyncio.sleep(2 * SHORT_S)
+    assert not sim.store.keys(f"{PREFIX}/subnets")
+    await sim.remove_routes(sim.hosts[0])
+    assert not sim.problems
