@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
+from contextlib import aclosing
 
 import pytest
 import pytest_asyncio
@@ -67,6 +68,61 @@ async def test_key_can_be_set_updated_swapped_refreshed_and_deleted(
         await client.get(key)
     assert (caught.value.code, caught.value.cause) == (100, key)
     assert caught.value.index == gone.etcd_index
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("method", "name", "arguments"),
+    [
+        ("create", "new", {"value": "2"}),
+        ("set", "file", {"value": "2"}),
+        ("update", "file", {"value": "2"}),
+        ("compare_and_swap", "file", {"value": "2", "prev_value": "1"}),
+        ("rewrite", "new", {"derive": lambda _: "2"}),
+        ("rewrite", "file", {"derive": lambda _: "2"}),
+        ("refresh", "file", {}),
+        ("create_in_order", "directory", {"value": "2"}),
+        ("make_dir", "new", {}),
+        ("set_dir", "file", {}),
+        ("update_dir", "directory", {}),
+    ],
+)
+async def test_every_write_applies_its_ttl(client: Client, root, method, name, arguments) -> None:
+    await client.set(f"{root}/file", "1", ttl=1000)
+    await client.make_dir(f"{root}/directory", ttl=1000)
+    written = await getattr(client, method)(f"{root}/{name}", **arguments, ttl=5000)
+    assert 4000 < (await client.get(written.key)).node.ttl <= 5001
+
+
+@pytest.mark.ci
+async def test_every_recipe_applies_its_ttl(client: Client, root: str) -> None:
+    async with (
+        client.lock("lock", directory=root, ttl=5000),
+        client.election("election", directory=root, ttl=5000),
+        client.claim(f"{root}/claim", "1", ttl=5000),
+        client.lease(5000) as lease,
+    ):
+        await lease.create(f"{root}/created", "1")
+        await lease.set(f"{root}/set", "1")
+        await lease.adopt((await client.set(f"{root}/adopted", "1")).node)
+        tree = (await client.get(root, recursive=True)).node
+    assert [4000 < node.ttl <= 5001 for node in tree.walk() if not node.dir] == [True] * 6
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("other", ["db/shard1", "db2"])
+async def test_recipes_ignore_a_name_that_extends_theirs(client: Client, root, other) -> None:
+    async with client.election(other, "other", directory=root):
+        election = client.election("db", directory=root)
+        assert await election.leader() is None
+        async with aclosing(election.observe()) as leaders:
+            assert await anext(leaders) is None
+        async with client.mapping(f"{root}/db") as mapping:
+            assert dict(mapping) == {}
+        lock = client.lock("db", directory=root)
+        assert await lock.try_acquire()
+        await lock.release()
+        assert (await client.election(other, directory=root).leader()).value == "other"
 
 
 async def test_large_value_round_trips(client: Client, root: str) -> None:

@@ -44,6 +44,8 @@ from kvraft.errors import (
     StorageError,
 )
 from kvraft.lib.files import make_dirs
+from kvraft.server.bootstrap.initial_state import delete_bootstrap_files
+from kvraft.server.bootstrap.process_kind import RECEIPT_FILE
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
 ROUND: list[Step] = [Save((900, 900), advance=2), Snapshot()]
@@ -206,6 +208,43 @@ def test_io_error_in_a_directory_sync_raises_disk_failed(
     monkeypatch.setattr(os, "fsync", fsync)
     with pytest.raises(DiskFailed, match="Input/output error"):
         Storage.create(PosixFiles(), str(tmp_path / "a"), IDENTITY, FIRST, STATE)
+
+
+@pytest.mark.parametrize(
+    "remove",
+    [
+        lambda storage, _: storage.purge(1, 1),
+        lambda storage, _: storage.set_forced(False),
+        lambda _, files: delete_bootstrap_files(files, DATA),
+    ],
+    ids=["old files", "forced marker", "receipt"],
+)
+def test_removed_files_do_not_return_after_a_power_cut(remove) -> None:
+    disk = Disk(random.Random(1))
+    disk.make_data_dir(DATA)
+    files = DiskFiles(disk)
+    storage = Storage.create(files, DATA, IDENTITY, FIRST, STATE, segment_bytes=4096)
+    for index in range(2, 8):
+        storage.save(HardState(2, 5, index), [Entry(2, index, 0, bytes(3000))], True)
+        write_snapshot(storage, SnapshotMeta(index, 2, MEMBERS), (10,))
+    storage.set_forced(True)
+    disk.put(f"{DATA}/{RECEIPT_FILE}", b"")
+    before = set(disk.names)
+    remove(storage, files)
+    removed = before - set(disk.names)
+    assert removed
+    assert not removed & set(disk.stable_names)
+
+
+def test_removal_from_an_open_directory_is_synced(tmp_path, monkeypatch) -> None:
+    (tmp_path / "receipt").touch()
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda handle: synced.append(os.listdir(handle)))
+    files = PosixFiles()
+    handle = files.open_dir(str(tmp_path))
+    files.remove_in(handle, "receipt")
+    files.close(handle)
+    assert synced == [[]]
 
 
 def test_make_dirs_tolerates_concurrent_creation_of_parents(tmp_path: Path) -> None:
