@@ -15,8 +15,11 @@ import os
 import signal
 import socket
 import tempfile
-from collections.abc import Callable, Coroutine, Iterator
+import traceback
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import suppress
 from pathlib import Path
+from types import FrameType
 from typing import Any, Final
 
 import pytest
@@ -123,6 +126,30 @@ def pytest_asyncio_loop_factories(
     if marker is not None and "loop_factories" in marker.kwargs:
         return {"virtual": VirtualLoop, **LOOPS}
     return {"real": asyncio.new_event_loop}
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer() -> Generator[None, object, object]:
+    """Make a timeout also stop the running event loop.
+
+    The loop swallows the timeout's exception if it arises in a callback or a background task. In
+    virtual time, one of those is nearly always running.
+    """
+    result = yield
+    if system.WINDOWS or not callable(fail := signal.getsignal(signal.SIGALRM)):
+        return result
+
+    def fail_and_stop(number: int, frame: FrameType | None) -> None:
+        try:
+            fail(number, frame)
+        except pytest.fail.Exception:
+            traceback.print_exc()
+            with suppress(RuntimeError):
+                asyncio.get_running_loop().stop()
+            raise
+
+    signal.signal(signal.SIGALRM, fail_and_stop)
+    return result
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
