@@ -16,6 +16,10 @@ from tests.support.relay import Relay
 
 ROOT = {"Authorization": "Basic cm9vdDpwdw=="}  # root:pw
 LOAD_ATTEMPTS = 9  # each network change can abort a page load
+NETWORK_CHANGED = "net::ERR_NETWORK_CHANGED"
+ERROR_PAGE = "chrome-error://chromewebdata/"
+# These errors abort a retry if the page, which has lost a script, reloads itself at that moment.
+OWN_RELOAD = "net::ERR_ABORTED", "Not attached to an active page"
 TIMEOUT_MS = 60_000  # generous, for a busy machine
 
 
@@ -100,23 +104,35 @@ def reload(page) -> None:
 
 def _load(page, navigate) -> None:
     failures = []  # a lost style sheet, or the script that retries, would go unnoticed
+    commits = []
 
     def on_failure(request):
         failures.append(request.failure)
 
+    def on_commit(frame):
+        commits.append(frame.url)
+
     page.on("requestfailed", on_failure)
-    for attempts_left in reversed(range(LOAD_ATTEMPTS)):
+    page.on("framenavigated", on_commit)
+    for attempt in range(1, LOAD_ATTEMPTS + 1):
         failures.clear()
+        commits.clear()
         try:
             navigate()
         except Exception as error:
-            if "ERR_NETWORK_CHANGED" not in str(error) or not attempts_left:
+            is_aborted = NETWORK_CHANGED in str(error)
+            is_overtaken = attempt > 1 and any(text in str(error) for text in OWN_RELOAD)
+            if attempt == LOAD_ATTEMPTS or not (is_aborted or is_overtaken):
                 raise
+            # The error page would interrupt the next attempt, and that attempt the one after it.
+            if is_aborted and ERROR_PAGE not in commits:
+                page.wait_for_event("framenavigated")
             continue
-        if "net::ERR_NETWORK_CHANGED" not in failures:
+        if NETWORK_CHANGED not in failures:
             break
         navigate = page.reload
     page.remove_listener("requestfailed", on_failure)
+    page.remove_listener("framenavigated", on_commit)
     # A page that has lost a script reloads itself, and ignores the keyboard until then.
     page.wait_for_selector("body[data-begun]", state="attached")
 

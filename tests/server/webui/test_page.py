@@ -512,3 +512,13 @@ def test_machines_units_and_subnets_are_shown_as_tables(page, cluster):
     expect(page.locator("#notice")).to_be_hidden()
     open_key(page, "coreos.com/")
     expect(page.get_by_role("table")).to_have_count(0)
+
+
+def test_visit_retries_only_an_aborted_load(page, cluster, monkeypatch):
+    page.route("**/*", lambda route: route.abort("connectionreset"), times=3)
+    with page.expect_event("framenavigated"), pytest.raises(Exception, match="CONNECTION_RESET"):
+        visit(page, cluster.urls[0])
+    # Playwright cannot inject a network change, so a reset takes its place.
+    monkeypatch.setattr(f"{visit.__module__}.NETWORK_CHANGED", "net::ERR_CONNECTION_RESET")
+    visit(page, cluster.urls[0])
+    assert page.url.startswith(cluster.urls[0])

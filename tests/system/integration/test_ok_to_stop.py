@@ -26,7 +26,7 @@ from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.cluster.process_cluster import SmallDisks
 from kvraft.tools.init.main import main as init
 from tests.cli.conftest import kvraftctl
-from tests.server.webui.conftest import LOAD_ATTEMPTS, TIMEOUT_MS, visit
+from tests.server.webui.conftest import TIMEOUT_MS, visit
 from tests.system.integration.init_site import configure_members
 from tests.system.integration.support import TIMEOUT_FLAGS, value_of
 
@@ -343,21 +343,11 @@ def check_web_ui(site, faulty):
     files = {"certPath": site.environ["ETCDCTL_CERT"], "keyPath": site.environ["ETCDCTL_KEY"]}
     with playwright.sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
-        context = browser.new_context(
+        page = browser.new_page(
             ignore_https_errors=True, client_certificates=[{"origin": url, **files}]
         )
-        context.set_default_timeout(TIMEOUT_MS)
-        # Other rows add network interfaces, which aborts a load. A retry in the same tab can then
-        # collide with Chromium's error page.
-        for attempts_left in reversed(range(LOAD_ATTEMPTS)):
-            page = context.new_page()
-            try:
-                visit(page, f"{url}/ui/")
-                break
-            except playwright.Error:
-                if not attempts_left:
-                    raise
-                page.close()
+        page.set_default_timeout(TIMEOUT_MS)
+        visit(page, f"{url}/ui/")
         page.get_by_text("Degraded", exact=True).wait_for()
         page.locator(".alarms li:is(.bad, .warn)").nth(len(faulty) - 1).wait_for()
 
