@@ -3,8 +3,8 @@
 Readers must always find a complete file, never an older one than before, although local reads are
 stale. 5 s after each fault, the file must match the keys, and its service must have been reloaded.
 A restart or a lost connection changes nothing: a file is never replaced with the same content, and
-each replacement causes at most one reload that succeeds.
-Only `reload_retry` repeats a reload that has started.
+each replacement causes at most one reload that succeeds. Only `reload_retry` repeats a reload that
+has started.
 
 The updater is blocking code, so virtual time advances whenever it calls into the simulation.
 """

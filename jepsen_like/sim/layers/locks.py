@@ -86,10 +86,8 @@ class Contender:
     async def _hold_with_timeout(self, seconds: float) -> None:
         """Nothing interrupts this holder, so it counts as one only while `held` is true."""
         rng, recipe = self._sim.run.rng, self.recipe
-        if isinstance(recipe, Election):
-            acquire, release = recipe.campaign, recipe.resign
-        else:
-            acquire, release = recipe.acquire, recipe.release
+        acquire = recipe.campaign if isinstance(recipe, Election) else recipe.acquire
+        release = recipe.resign if isinstance(recipe, Election) else recipe.release
         await acquire(timeout_s=rng.choice((0, rng.uniform(0, 0.1), rng.uniform(0, TTL_S))))
         try:
             self._sim.taken(self)
