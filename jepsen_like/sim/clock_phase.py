@@ -59,6 +59,7 @@ class ClockCheck:
         self._write()
         written_ns = world.now_ns
         if is_patient:
+            world.run_until(world.now_ns + 3 * config.tick_ns)  # until all have applied the write
             self._check_expiration(began_ns + TTL_NS)
         self._replace_leader(config.clock_event)
         outage_ns = world.now_ns - written_ns
