@@ -16,6 +16,7 @@ from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
 from jepsen_like.sim.progress import IDLE_STAMP_NS, SETTLE_NS
 from jepsen_like.sim.replacement import Replacements
+from jepsen_like.sim.state_comparison import claimed_ns
 from kvraft.core.raft.quorum import majority
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
@@ -74,6 +75,7 @@ class ClockCheck:
         excused_ns = self._cluster.clocks.excused_ns(began_ns, world.now_ns)
         if early_ns > EARLY_NS + drift_ns(TTL_NS) + excused_ns:
             raise self._violation(f"a key expires {early_ns / SECOND_NS:.1f} s early")
+        self._settle()
         world.faults[f"TTL with {self._situation}"] += 1
 
     # --- faults -------------------------------------------------------------------------
@@ -166,8 +168,18 @@ class ClockCheck:
     # --- waiting ------------------------------------------------------------------------
 
     def _wait_for_clocks(self) -> None:
-        self._leader()
+        self._settle()
         self._world.run_until(self._world.now_ns + FOLLOW_TICKS * self._cluster.config.tick_ns)
+
+    def _settle(self) -> None:
+        """Wait for a leader, and until all observers have a current source."""
+        self._leader()
+        since_ns, observers = self._world.now_ns, self._cluster.observers.values()
+        self._expect(
+            "not all observers catch up",
+            SETTLE_NS,
+            lambda: all(one.up and claimed_ns(one) >= since_ns for one in observers),
+        )
 
     def _leader(self) -> Member:
         """Wait for a leader that has applied its whole log."""
