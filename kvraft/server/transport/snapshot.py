@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.lib import limits as shared_limits
+from kvraft.lib import system
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.server.transport import limits
@@ -55,6 +56,11 @@ async def send_snapshot(
     limit_s = dial_timeout_s(election_ms)
     reader, writer = await connect_streams(address, limit_s, context_for(url, source))
     try:
+        # The member gets no entries until the transfer ends. If its machine restarts while we wait
+        # for the acknowledgment, only a probe shows that. A slow receiver's kernel still replies.
+        if (sock := writer.get_extra_info("socket")) is not None:
+            probe_s = limits.PEER_KEEPALIVE_S
+            system.enable_keepalive(sock, probe_s, limits.PEER_USER_TIMEOUT_MS // 1000 // probe_s)
         writer.write(upgrade_request(SNAPSHOT_PATH, address.header, hello))
         async with asyncio.timeout(_TIMEOUT_S):
             await read_upgrade_response(reader)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from urllib.parse import urlsplit
@@ -35,6 +36,7 @@ from tests.support.sockets import closed_url
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
+TCP_USER_TIMEOUT = 18  # some builds of Python lack the name
 MESSAGE = InstallSnapshot(SELF, PEER, 7, SnapshotMeta(100, 6, Membership((1, 2), ())))
 
 
@@ -121,6 +123,30 @@ async def test_transfer_to_an_unresponsive_receiver_times_out(
         with pytest.raises(TimeoutError):
             await send(port, stream(b"a"))
         released.set()
+
+
+@pytest.mark.linux
+async def test_sender_probes_an_idle_connection_but_lets_a_slow_receiver_stall(
+    port: Port, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writers, options = [], []
+    connect_streams = snapshot.connect_streams
+
+    async def connect(*arguments):
+        reader, writer = await connect_streams(*arguments)
+        writers.append(writer)
+        return reader, writer
+
+    async def chunks() -> AsyncIterator[bytes]:
+        sock = writers[0].get_extra_info("socket")
+        options.append(sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
+        for name in (socket.TCP_KEEPIDLE, TCP_USER_TIMEOUT):
+            options.append(sock.getsockopt(socket.IPPROTO_TCP, name))
+        yield b"a"
+
+    monkeypatch.setattr(snapshot, "connect_streams", connect)
+    await send(port, chunks())
+    assert options == [1, 1, 0]
 
 
 async def test_truncated_snapshot_raises_connection_error(port: Port) -> None:
