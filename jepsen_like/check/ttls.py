@@ -51,7 +51,11 @@ def check_ttls(
     """
     # A directory keeps its version when its TTL changes, so the version identifies no write.
     requested: dict[tuple[bytes, int], tuple[Operation, int, Applied]] = {}
+    # Any attempt of a repeated request may have been applied, so the first one counts.
+    first_attempts: dict[bytes, Operation] = {}
     for operation in operations:
+        first_attempts.setdefault(operation.tag, operation)
+    for operation in first_attempts.values():
         for applied in agreed.by_tag.get(operation.tag, []) if operation.tag else []:
             request = operation.request
             if request is not None and request.ttl_seconds is not None:

@@ -94,6 +94,7 @@ async def restore_old_copy(context: FaultContext) -> None:
     cluster.expected_exits[number] = "set back"
     status = await cluster.ended(number, NOTICED_S)
     if status is None and await cluster.leader() != leader:
+        # Assumption "older copy" in docs/guarantees.md: the detection is not guaranteed.
         context.note("the leader has changed, and the new leader cannot detect the missing entries")
         return
     if status is None:
@@ -194,6 +195,7 @@ def old_segment(data_dir: Path, rng: random.Random) -> Path | None:
 
 
 def cut_segment(data_dir: Path, rng: random.Random) -> Path | None:
+    # Assumption "honest disks" in docs/guarantees.md: the end of the newest segment stays.
     older = segments(data_dir)[:-1]
     return _cut(rng.choice(older), rng) if older else None
 

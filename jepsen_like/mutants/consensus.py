@@ -400,7 +400,7 @@ MUTANTS: Final = (
         _lower_term_append_ignored,
         SimRuns(
             CALM._replace(pre_vote=False),
-            "did not agree|no 20 writes",
+            "did not agree|acknowledge no write",
             script=situations.FOLLOWER_RUNS_AHEAD,
         ),
         origin="lower-term append ignored under CheckQuorum",

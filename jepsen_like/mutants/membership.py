@@ -158,7 +158,7 @@ MUTANTS: Final = (
                 change_every_ms=60, faults=(*CUTS, "kill leader"), strict_reconfig=False,
                 max_append_bytes=300,
             ),
-            f"{FORKED}|did not agree|both lead|no 20 writes",
+            f"{FORKED}|did not agree|both lead|acknowledge no write",
         ),
         scenario("membership_fresh_leader_adds_two", LOST_ENTRY, blind=True),
         scenario("membership_fresh_leader_adds_and_removes", LOST_ENTRY, blind=True),
@@ -182,7 +182,7 @@ MUTANTS: Final = (
         _leaves_at_once,
         SimRuns(
             CALM._replace(members=2, clients=2, think_ms=400),
-            "no 20 writes|did not agree",
+            "acknowledge no write|did not agree",
             script=situations.REMOVED_BEFORE_A_POWER_CUT,
         ),
     ),

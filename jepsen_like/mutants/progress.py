@@ -15,6 +15,7 @@ from jepsen_like.mutants.mutant import (
     scenario,
     wraps,
 )
+from jepsen_like.mutants.situations import cut
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.progress import IDLE_CLOCK_BEHIND, IDLE_CLOCK_CHANGE, IDLE_HUNG_DISK
 from jepsen_like.sim.slow_elections import LEADER_KILLED
@@ -25,6 +26,7 @@ from kvraft.core.raft.message import PreVote
 from kvraft.core.raft.progress import Progress
 from kvraft.core.replica import appender
 from kvraft.core.replica.proposals import ProposalTable
+from kvraft.core.replica.staleness import Staleness
 
 if TYPE_CHECKING:
     from kvraft.core.raft.log import RaftLog
@@ -118,7 +120,34 @@ def _never_yields(core: RaftCore) -> None:
     """The timer runs on."""
 
 
+@wraps(RaftCore, "__init__")
+def _campaigns_late(original: Function, core: RaftCore, *arguments: Any, **options: Any) -> None:
+    original(core, *arguments, **options)
+    core.election.timeout = 12 * core.settings.election_ticks
+
+
+@replaces(Staleness, "_on_barrier")
+def _failed_barrier_counts(staleness: Staleness, began_tick: int, _: object) -> None:
+    staleness._current_tick = began_tick
+
+
 MUTANTS: Final = (
+    define(
+        "late first campaign",
+        "A member that has started waits 12 election timeouts before it campaigns.",
+        _campaigns_late,
+        _during("", "acknowledge no write within 10 election timeouts"),
+    ),
+    define(
+        "failed barrier counts as current",
+        "With --member-max-behind, a member that is cut off keeps serving its clients.",
+        _failed_barrier_counts,
+        SimRuns(
+            SimConfig(safety_ms=6000, clients=2, max_behind_s=1, request_timeout_ms=200),
+            "was applied more than 1 s ago",
+            script=(cut(2500, [3], [1, 2]),),
+        ),
+    ),
     define(
         "syncs count against the election timeout",
         "A member campaigns again while it is still writing its term or vote.",

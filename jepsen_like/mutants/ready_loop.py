@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.ready import Persist
 
 _LOST: Final = "refuses its undamaged disk|recovered less|promises what it has not saved"
-_STILL: Final = "no 20 writes succeeded"
+_STILL: Final = "acknowledge no write"
 
 
 @replaces(ReadyLoop, "_save")
@@ -72,6 +72,11 @@ def _given_up_on_a_full_disk(
         original(loop, persist, took, error)
 
 
+@replaces(ReadyLoop, "_reject_writes")
+def _exits_on_a_full_disk(loop: ReadyLoop, error: DiskFull) -> None:
+    raise error
+
+
 def _received_snapshot_not_adopted() -> list[Patch]:
     return [(Storage, "adopt_received", lambda storage, meta: None)]
 
@@ -115,6 +120,11 @@ MUTANTS: Final = (
         "given up on a full disk", "A write that failed on a full disk is not retried.",
         _given_up_on_a_full_disk,
         SimRuns(_FULL._replace(faults=("full disk",)), _STILL),
+    ),
+    define(
+        "exit on a full disk", "A member exits if its disk is full, as after any other disk error.",
+        _exits_on_a_full_disk,
+        SimRuns(_FULL._replace(faults=("full disk",), safety_ms=3000), "although its disk works"),
     ),
     define(
         "received snapshot not adopted", "The log continues as if no snapshot had been received.",

@@ -21,15 +21,24 @@ from jepsen_like.sim.v3_audit import V3Audit
 from jepsen_like.sim.world import World
 from kvraft.core.raft import invariants
 from kvraft.core.raft.core import Role
+from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.outcomes import MemberInfo
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from jepsen_like.sim.client_watches import WatchOwner
     from jepsen_like.sim.config import SimConfig
     from jepsen_like.sim.state_comparison import LogHistory
 
 Source = Member | Observer
 """A process that observers can follow and clients can send requests to."""
+
+
+def voters_known_to(members: Iterable[Member]) -> set[int]:
+    """The voters according to the member that has applied the most, whether or not it runs."""
+    cores = [member.replica.core for member in members if hasattr(member, "replica")]
+    return set(max(cores, key=lambda core: core.applied).membership.voters) if cores else set()
 
 
 class Cluster:
@@ -133,6 +142,16 @@ class Cluster:
     def quorum(self) -> int:
         return len(self.members) // 2 + 1
 
+    def has_quorum(self, members: list[Member]) -> bool:
+        """Whether these members are a majority of the voters.
+
+        Assumption "majority" in docs/guarantees.md: until one of them has applied a membership
+        change, they must also be a majority of the earlier voters.
+        """
+        numbers = {member.number for member in members}
+        both = voters_known_to(self.members.values()), voters_known_to(members)
+        return all(len(numbers & voters) >= majority(len(voters)) for voters in both)
+
     def check(self) -> None:
         """The invariants that need more than one member."""
         if not self.config.check_core:
@@ -148,6 +167,7 @@ class Cluster:
         self.frozen = True
         self.healed = members
         self._end_mixed_pre_vote()
+        self._remove_quota()
         network = self.network
         network.heal()
         self.without_clients.clear()
@@ -176,6 +196,12 @@ class Cluster:
             if member.up
         ]
         return max([self.world.now_ns, *busy])
+
+    def _remove_quota(self) -> None:
+        """Assumption "healthy" in docs/guarantees.md: the quota has room for the writes."""
+        self.config = self.config._replace(v2_quota_bytes=0)
+        for member in self.running():
+            member.replica.settings = member.replica.settings._replace(quota_bytes=0)
 
     def _end_mixed_pre_vote(self) -> None:
         """Enable pre-vote on all members if only some have it; servers always have it.

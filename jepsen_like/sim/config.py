@@ -87,6 +87,8 @@ class SimConfig(NamedTuple):
     # The progress phase injects this one of `PROGRESS_FAULTS`. An empty name skips the phase.
     progress_fault: str = ""
     progress_at_leader: bool = True  # or at a follower
+    v2_quota_bytes: int = 0  # 0: none
+    max_behind_s: int = 0  # as `--member-max-behind`
     # The clock phase injects this one of `CLOCK_FAULTS`. An empty name skips the phase.
     clock_fault: str = ""
     clock_event: str = "a failover"  # one of `CLOCK_EVENTS`
@@ -106,6 +108,11 @@ class SimConfig(NamedTuple):
             return self.settings[(ordinal - 1) % len(self.settings)]
         return self.pre_vote, self.check_quorum
 
+    def is_like_a_server(self) -> bool:
+        """Whether all members have pre-vote, check-quorum and a server's request timeout."""
+        settings = self.settings or [(self.pre_vote, self.check_quorum)]
+        return all(map(all, settings)) and self.request_timeout_ms not in SHORT_TIMEOUTS_MS
+
     def replica_settings(self, name: str) -> ReplicaSettings:
         return ReplicaSettings(
             name=name,
@@ -121,6 +128,8 @@ class SimConfig(NamedTuple):
             strict_reconfig=self.strict_reconfig,
             enable_v3=self.v3_clients > 0,
             writes_marks=True,
+            quota_bytes=self.v2_quota_bytes,
+            max_behind_s=self.max_behind_s,
         )
 
 
@@ -217,6 +226,20 @@ CLOCK_FAULTS = ("weeks of drift", "a suspend", "a step forward", "a step back", 
 CLOCK_EVENTS = ("a failover", "a full restart", "a restore")
 
 
+# This share of the other runs has a progress phase with mixed faults, which is cheaper.
+MIXED_SHARE = 0.2
+MIXED_FAULTS = "mixed faults"
+
+
+# Each of these shares of the runs has one thing that an operator may request or set.
+TRANSFER_SHARE = 0.25
+QUOTA_SHARE = 0.1
+MAX_BEHIND_SHARE = 0.15
+TRANSFER = "transfer leadership"
+# The workload's keys soon fill the first quota, and only their history fills the second.
+V2_QUOTAS_BYTES = (8000, 40_000)
+
+
 # In this share of the runs, entries are evicted from memory and read back from the WAL.
 SMALL_LOG_SHARE = 0.4
 
@@ -272,10 +295,25 @@ def with_catch_up(config: SimConfig) -> SimConfig:
 
 def with_progress(rng: random.Random, config: SimConfig) -> SimConfig:
     """Add the progress phase, in some runs."""
-    if rng.random() >= PROGRESS_SHARE:
+    if rng.random() < PROGRESS_SHARE:
+        fault = rng.choice(PROGRESS_FAULTS)
+    elif rng.random() < MIXED_SHARE:
+        fault = MIXED_FAULTS
+    else:
         return config
-    fault = rng.choice(PROGRESS_FAULTS)
     return config._replace(progress_fault=fault, progress_at_leader=rng.random() < 0.6)
+
+
+def with_operations(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Add leadership transfers, a v2 quota and a limit on staleness, each in some runs."""
+    if rng.random() < TRANSFER_SHARE:
+        rates = config.rates or (1,) * len(config.faults)
+        config = config._replace(faults=(*config.faults, TRANSFER), rates=(*rates, 5))
+    if rng.random() < QUOTA_SHARE:
+        config = config._replace(v2_quota_bytes=rng.choice(V2_QUOTAS_BYTES))
+    if rng.random() < MAX_BEHIND_SHARE:
+        config = config._replace(max_behind_s=rng.choice((1, 3)))
+    return config
 
 
 def with_clock_faults(rng: random.Random, config: SimConfig) -> SimConfig:
@@ -399,7 +437,7 @@ def _with_election_storms(rng: random.Random, config: SimConfig) -> SimConfig:
 
 
 def _with_membership_changes(rng: random.Random, config: SimConfig) -> SimConfig:
-    """Add membership changes, and drop disk corruption: the operator decides who is lost."""
+    """Add membership changes, and leave disk corruption to the operator, who knows the voters."""
     kept = [place for place, name in enumerate(config.faults) if name not in CORRUPTION_FAULTS]
     return config._replace(
         change_every_ms=rng.choice((100, 400, 1500)),

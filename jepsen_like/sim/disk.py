@@ -7,8 +7,9 @@ kernel writes back at any time. A created, renamed or removed name is durable on
 directory is synced; before that, any subset of the changes may survive. A failed sync drops the
 dirty blocks: the cache keeps showing them, a later sync does not write them, and the next power cut
 loses them (as in ext4 and XFS). A write may be short, for lack of space or power, but never ends
-within a block: the kernel copies whole pages, and a device writes a block atomically. Stored bits
-may flip while the member is down.
+within a block: the kernel copies whole pages, and a device writes a block atomically. Any stored
+bit may flip, and any stored byte may become unreadable. Synced data never vanishes without such a
+trace. docs/guarantees.md assumes that, and atomic blocks, under "honest disks".
 
 A process that is only killed loses nothing. `PowerCut` is not an `Exception`, so production code
 cannot catch it. Armed with a countdown, it is raised between any two disk calls, or during a write.
@@ -23,6 +24,7 @@ from typing import Final, NamedTuple
 # On a full disk, this share of the writes is accepted, and this share of the syncs fails.
 LATE_SHARE: Final = 0.3
 BLOCK: Final = 512
+DATA_FILES: Final = (".wal", ".snap")
 MODES: Final = ("nothing", "everything", "some", "torn")
 """How much unsynced data survives a power cut; "torn" keeps a prefix of the writes."""
 
@@ -39,7 +41,7 @@ def up_to_a_block(offset: int, size: int) -> int:
 class Inode:
     """One file: its cached content, its durable content, and the blocks that may differ."""
 
-    __slots__ = ("cached", "dirty", "end", "stable")
+    __slots__ = ("cached", "dirty", "end", "stable", "unreadable")
 
     def __init__(self) -> None:
         self.cached = bytearray()
@@ -47,6 +49,8 @@ class Inode:
         self.end = 0
         self.stable = bytearray()
         self.dirty: set[int] = set()
+        # A read fails if it includes this offset.
+        self.unreadable = -1
 
     def write(self, offset: int, data: bytes) -> None:
         if offset > len(self.cached):
@@ -123,6 +127,8 @@ class Disk:
         self.pending: list[NameChange] = []
         self.full = False
         self.fail_next_sync = False
+        self.has_failed = False  # a sync has
+        self.is_damaged = False  # see `damage`
         self.cut_after_calls = 0  # 0: not armed
         self.calls = 0
         self.syncs = 0
@@ -197,7 +203,7 @@ class Disk:
             inode.dirty.clear()
             raise OSError(errno.ENOSPC, "no space left on device")
         if self.fail_next_sync:
-            self.fail_next_sync = False
+            self.fail_next_sync, self.has_failed = False, True
             inode.dirty.clear()
             return False
         inode.sync()
@@ -284,18 +290,6 @@ class Disk:
         """Create a durable directory, as an operator does before the first start."""
         self.directories.add(path)
 
-    def byte_to_corrupt(self, rng: random.Random) -> tuple[str, int] | None:
-        """A stored byte away from the end of the newest log segment, where a tear could be."""
-        paths = sorted(
-            path
-            for path in self.names
-            if path.endswith((".wal", ".snap")) and len(self.names[path].cached) > 2 * BLOCK
-        )
-        if not paths:
-            return None
-        path = rng.choice(paths)
-        return path, rng.randrange(len(self.names[path].cached) // 2)
-
     def copy(self) -> Disk:
         """A new disk on which the cached content of this one is durable."""
         copy = Disk(self._rng)
@@ -304,16 +298,22 @@ class Disk:
             copy.put(path, inode.cached)
         return copy
 
-    def corrupt_bit(self, seed: int) -> bool:
-        """Flip one stored bit; False if no file is suitable."""
+    def damage(self, seed: int, *, unreadable: bool) -> bool:
+        """Flip a bit of the log or a snapshot, or make its byte unreadable. False without files."""
         rng = random.Random(seed)
-        place = self.byte_to_corrupt(rng)
-        if place is None:
+        files = [self.names[path] for path in sorted(self.names) if path.endswith(DATA_FILES)]
+        stored = [inode for inode in files if inode.cached]
+        if not stored:
             return False
-        path, offset = place
-        inode = self.names[path]
-        inode.cached[offset] ^= 1 << rng.randrange(8)
-        inode.stable = bytearray(inode.cached)
+        inode = rng.choice(stored)
+        offset, mask = rng.randrange(len(inode.cached)), 1 << rng.randrange(8)
+        if unreadable:
+            inode.unreadable = offset
+        else:
+            for content in (inode.cached, inode.stable):
+                if offset < len(content):
+                    content[offset] ^= mask
+        self.is_damaged = True
         return True
 
 
@@ -363,12 +363,16 @@ class DiskFiles:
         return self._handle(self._find(path))
 
     def read_at(self, handle: int, size: int, offset: int) -> bytes:
-        return self._transfer(self._open[handle].cached[offset : offset + size])
+        return self._read(self._open[handle], offset, size)
 
     def read(self, path: str) -> bytes:
-        return self._transfer(self._find(path).cached)
+        inode = self._find(path)
+        return self._read(inode, 0, len(inode.cached))
 
-    def _transfer(self, content: bytearray) -> bytes:
+    def _read(self, inode: Inode, offset: int, size: int) -> bytes:
+        content = inode.cached[offset : offset + size]
+        if offset <= inode.unreadable < offset + len(content):
+            raise OSError(errno.EIO, "input/output error")
         self._disk.transferred_bytes += len(content)
         return bytes(content)
 

@@ -1,8 +1,8 @@
 """Adds, removes, moves and replaces members while faults are injected.
 
 It acts like a careful operator: it sends a request to any running member, trusts the response,
-times out without one, and starts the members that it has added. It destroys a machine only if the
-others keep a quorum. The outcome of each change is checked against the agreed log.
+times out without one, and starts the members that it has added. It also destroys machines and
+damages disks, but only of a minority. The outcome of each change is checked against the agreed log.
 
 In a run with v3 clients most changes use the v3 API, which also adds and promotes learners.
 """
@@ -12,7 +12,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
+from jepsen_like.base import MILLISECOND_NS, Violation
+from jepsen_like.sim.cluster import voters_known_to
+from jepsen_like.sim.faults.chooser import FaultChooser
+from jepsen_like.sim.faults.disks import draw_damage
 from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
 from kvraft.core.replica.membership import MAX_LEARNERS, decode_context, members_from_records
 from kvraft.core.replica.outcomes import (
@@ -33,8 +36,6 @@ if TYPE_CHECKING:
 
 MAX_MEMBERS = 7
 UNKNOWN_ID = 0xDEAD
-# A change without a response may still be applied within this time.
-UNCERTAIN_NS = 6 * SECOND_NS
 # After losing a machine, the operator waits this many election timeouts, so that every leader has
 # detected the loss.
 CAREFUL_TIMEOUTS = 3
@@ -75,9 +76,10 @@ class Operator:
         self._urls = 100
         # These members were added, but must never be started.
         self._never: set[int] = set()
-        # This is the last time at which a change had an unknown outcome.
-        self._uncertain_ns = -UNCERTAIN_NS
-        self._lost_ns = -UNCERTAIN_NS  # when a machine was last lost
+        # Each of these members has a removal that was or may still be applied.
+        self._leaving: list[int] = []
+        # After a machine is lost, no change is requested until this time.
+        self._careful_until_ns = 0
 
         executor.add_handlers(
             {
@@ -101,9 +103,8 @@ class Operator:
         rng = self._rng
         self._schedule()
         self._start_orphans()
-        careful_ns = CAREFUL_TIMEOUTS * self._cluster.config.election_ns
         running = [one for one in self._cluster.running() if one.replica.readiness.accepting()]
-        if not running or not self._members() or self._world.now_ns - self._lost_ns < careful_ns:
+        if not running or not self._members() or self._world.now_ns < self._careful_until_ns:
             return
         member = rng.choice(running)
         # Sometimes take snapshots while the change is in progress.
@@ -167,13 +168,16 @@ class Operator:
         if len(members) < 2:
             return MemberChange(ChangeKind.ADD, 0, (self._url(),))
         leader = self._cluster.leader()
-        if leader is not None and self._rng.random() < 0.2:
+        damaged = [one for one in self._damaged() if one.number in members]
+        # Assumption "a minority" in docs/guarantees.md. The strict checks keep it true for members
+        # that are down, but they cannot know that a running member has a damaged disk.
+        if leader is not None and self._rng.random() < 0.2 and all(one.lost for one in damaged):
             return MemberChange(ChangeKind.REMOVE, leader.number)
-        lost = [one for one in members if one in self._cluster.members and self._is_lost(one)]
-        return MemberChange(ChangeKind.REMOVE, self._rng.choice(lost or members))
+        candidates = [one.number for one in damaged] or members
+        return MemberChange(ChangeKind.REMOVE, self._rng.choice(candidates))
 
-    def _is_lost(self, number: int) -> bool:
-        return self._cluster.members[number].lost
+    def _damaged(self) -> list[Member]:
+        return [one for one in self._cluster.members.values() if one.lost or one.corrupted]
 
     def _move(self) -> MemberChange:
         member = self._rng.choice(sorted(self._members()))
@@ -212,6 +216,8 @@ class Operator:
 
     def _send(self, member: Member, change: MemberChange) -> None:
         incarnation = member.incarnation
+        if change.kind is ChangeKind.REMOVE:
+            self._leaving.append(change.member_id)
 
         def ask() -> None:
             self._world.note("operator requests", member.number, change)
@@ -224,16 +230,8 @@ class Operator:
             # A change that is rejected before it becomes a proposal uses no ID.
             if request != before:
                 self.changes.append(RequestedChange(request, change, outcomes))
-            self._world.after(
-                self._cluster.config.request_timeout_ms * MILLISECOND_NS,
-                lambda: self._time_out(outcomes),
-            )
 
         member.deliver(incarnation, ask)
-
-    def _time_out(self, outcomes: list[ChangeOutcome]) -> None:
-        if not outcomes:
-            self._uncertain_ns = self._world.now_ns
 
     def _on_outcome(
         self, change: MemberChange, outcomes: list[ChangeOutcome], outcome: ChangeOutcome
@@ -244,8 +242,9 @@ class Operator:
         self._world.note("operator received", change, outcome)
         if isinstance(outcome, Unavailable):
             self._world.faults["membership change without a response"] += 1
-            self._uncertain_ns = self._world.now_ns
         elif isinstance(outcome, MemberChangeError):
+            if change.kind is ChangeKind.REMOVE:
+                self._leaving.remove(change.member_id)
             self._world.faults[f"membership change rejected: {outcome.reason.name}"] += 1
         else:
             self._world.faults[f"membership changed: {change.kind.value}"] += 1
@@ -300,29 +299,33 @@ class Operator:
                 self._request_start(number)
 
     def _lose_machine(self) -> None:
-        """Destroy one voter and its disk, if the others are a majority."""
-        cluster, now_ns = self._cluster, self._world.now_ns
-        leader = cluster.leader()
-        if leader is None or now_ns - self._uncertain_ns < UNCERTAIN_NS:
+        """Destroy one voter or damage its disk, at any moment of the changes.
+
+        Assumption "a minority" in docs/guarantees.md: such members must remain a minority, even if
+        all requested removals are applied. Only the strict checks ensure that for later removals.
+        Assumption "majority": the same holds for the voters that any running member still knows.
+        """
+        cluster, rng = self._cluster, self._rng
+        voters = voters_known_to(cluster.members.values())
+        if not cluster.config.strict_reconfig or not voters:
             return
-        if not cluster.config.strict_reconfig or any(
-            not change.outcomes for change in self.changes
-        ):
-            return
-        core = leader.replica.core
-        voters = [cluster.members[voter] for voter in core.membership.voters]
-        if len(voters) < 3 or core.log.configs:
-            return
-        if any(one.lost or one.gone or not one.up for one in voters):
-            return
-        self._executor.act("lose machine", {"member": self._rng.choice(voters).number})
+        victim = rng.choice(sorted(voters))
+        damaged = {victim, *(one.number for one in self._damaged())}
+        for known in (voters, *(voters_known_to([one]) for one in cluster.staying())):
+            intact = known - damaged - set(self._leaving)
+            if known & damaged and len(intact) <= len(known & damaged):
+                return
+        if rng.random() < 0.5:
+            self._executor.act("lose machine", {"member": victim})
+        else:
+            draw_damage(FaultChooser(cluster, self._executor.act, rng), victim)
+        self._careful_until_ns = self._world.now_ns + CAREFUL_TIMEOUTS * cluster.config.election_ns
 
     def _lose(self, *, member: int) -> None:
         victim = self._cluster.members.get(member)
         if victim is not None and not victim.lost:
             victim.kill()
             victim.lost = True
-            self._lost_ns = self._world.now_ns
 
     # --- checks -------------------------------------------------------------------------
 

@@ -7,7 +7,8 @@ the slowest. Slow disks also elect a leader (`slow_elections.py`). If the cluste
 fault, a key still expires on time, and a leader with a hung disk still gets a successor.
 
 The phase follows the checks of the history. It restarts the members with Raft's default settings,
-and with byte limits so small that the writes during the fault exceed them several times.
+and with byte limits so small that the writes during the fault exceed them several times. With
+`MIXED_FAULTS`, members with a server's settings keep running, and only availability is checked.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from unittest.mock import patch
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
-from jepsen_like.sim.config import SimConfig
+from jepsen_like.sim.availability import expect_writes
+from jepsen_like.sim.config import MIXED_FAULTS, SimConfig
 from jepsen_like.sim.slow_elections import ALL_RESTARTED, LEADER_KILLED, SlowElection
 from kvraft.core.mvcc.auth import ROOT
 from kvraft.core.mvcc.messages import (
@@ -58,6 +60,12 @@ SLOW_SYNC_TIMEOUTS: Final = (0.1, 0.5, 1.0, 3.0)
 SLOWEST_SYNC_TIMEOUTS: Final = ((5.5, 0.85), (12.0, 1.4))  # of the leader, and of the others
 # A single slow sync lasts this long. A much longer sync would count as a hung disk.
 ONE_SYNC_TIMEOUTS: Final = 1.5
+# With `MIXED_FAULTS`, each member of the minority has one or two of these.
+LASTING_FAULTS: Final = (
+    *SUCCESSOR_TIMEOUTS, "full disk", "cut link", "slow network", "crash loop", "flapping network",
+    "stutter",
+)  # fmt: skip
+DELAY_TIMEOUTS: Final = (0.2, 0.45, 0.8)
 
 TTL_S: Final = 1
 # An election may delay an expiry by one TTL plus one second.
@@ -99,9 +107,12 @@ class ProgressCheck:
         spare = len(self._healthy) - majority(len(voters))
         if spare < 1:
             return
-        self._restart()
         fault = cluster.config.progress_fault
-        if fault in (LEADER_KILLED, ALL_RESTARTED):
+        if fault != MIXED_FAULTS or not cluster.config.is_like_a_server():
+            self._restart()
+        if fault == MIXED_FAULTS:
+            self._check_mixed_faults(self._rng.randint(1, spare))
+        elif fault in (LEADER_KILLED, ALL_RESTARTED):
             self._situation = fault
             SlowElection(cluster, self._healthy).run(fault, spare)
         elif fault in IDLE_FAULTS:
@@ -157,12 +168,8 @@ class ProgressCheck:
     def _check_minority(self, fault: str, size: int) -> None:
         """Inject `fault` into one member, and any fault into the rest of the minority."""
         config, world, rng = self._cluster.config, self._world, self._rng
-        leader = self._leader()
         term, at_leader = self._term(), config.progress_at_leader
-        faulty = rng.sample([one for one in self._healthy if one is not leader], size)
-        if at_leader:
-            faulty[0] = leader
-        self._healthy = [one for one in self._healthy if one not in faulty]
+        faulty = self._choose_minority(size)
         self._situation = f"a {fault} at {'the leader' if at_leader else 'a follower'}"
         for member in faulty:
             self._inject(
@@ -180,8 +187,34 @@ class ProgressCheck:
             self._start_ttls(config.election_ns)
         self._check_term(term)
 
+    def _choose_minority(self, size: int) -> list[Member]:
+        leader = self._leader()
+        faulty = self._rng.sample([one for one in self._healthy if one is not leader], size)
+        if self._cluster.config.progress_at_leader:
+            faulty[0] = leader
+        self._healthy = [one for one in self._healthy if one not in faulty]
+        return faulty
+
+    def _check_mixed_faults(self, size: int) -> None:
+        """Whatever a minority suffers from, the others must keep acknowledging writes."""
+        cluster, world, rng = self._cluster, self._world, self._rng
+        self._situation = MIXED_FAULTS
+        mixes = {}
+        for member in self._choose_minority(size):
+            mixes[member.number] = faults = rng.sample(LASTING_FAULTS, rng.choice((1, 2, 2)))
+            # Exception "a leader with two faults" in docs/guarantees.md: it does not resign.
+            if member is cluster.leader() and set(faults) == {"hung disk", "cut link"}:
+                faults.pop()
+            for fault in faults:
+                self._inject(member, fault)
+        ends_ns = world.now_ns + FAULT_TIMEOUTS * cluster.config.election_ns
+        while world.now_ns < ends_ns:
+            expect_writes(cluster, self._healthy, f"with the faults {mixes}")
+            world.run_until(world.now_ns + rng.randint(0, cluster.config.election_ns))
+
     def _inject(self, member: Member, fault: str) -> None:
-        cluster = self._cluster
+        cluster, rng = self._cluster, self._rng
+        network, others = cluster.network, set(cluster.members) - {member.number}
         self._world.note("member", member.number, "has a", fault)
         if fault == "hung disk":
             member.disk_hung = True
@@ -189,10 +222,39 @@ class ProgressCheck:
             member.sync_delay_ns = self._slow_sync_ns()
         elif fault == "pause":
             member.pause()
+        elif fault == "full disk":
+            member.disk.full = True
+        elif fault == "slow network":
+            delay_ns = int(rng.choice(DELAY_TIMEOUTS) * cluster.config.election_ns)
+            network.slow[member.number] = (delay_ns, delay_ns // 3)
+        elif fault == "crash loop":
+            self._alternate(member.kill, member.start, 3.0, 0.3)
+        elif fault == "stutter":
+            self._alternate(member.pause, member.resume, 0.8, 0.8)
+        elif fault == "flapping network":
+            cut, heal = (
+                partial(change, {member.number}, others, into=True, out=True)
+                for change in (network.partition, network.heal_partition)
+            )
+            self._alternate(cut, heal, 0.9, 1.5)
         else:
-            into, out = self._rng.choice(((True, True), (True, False), (False, True)))
-            others = set(cluster.members) - {member.number}
-            cluster.network.partition({member.number}, others, into=into, out=out)
+            into, out = rng.choice(((True, True), (True, False), (False, True)))
+            if fault == "cut link":
+                others = {rng.choice(self._healthy).number}
+            network.partition({member.number}, others, into=into, out=out)
+
+    def _alternate(
+        self, first: Callable[[], None], second: Callable[[], None], *timeouts: float
+    ) -> None:
+        """Call two functions in turn, each after a pause of up to so many election timeouts."""
+
+        def call() -> None:
+            if not self._stopped:
+                first()
+                self._alternate(second, first, *reversed(timeouts))
+
+        pause_ns = self._rng.uniform(0.1, 1) * timeouts[0] * self._cluster.config.election_ns
+        self._world.after(int(pause_ns), call)
 
     def _slow_sync_ns(self) -> int:
         return int(self._rng.choice(SLOW_SYNC_TIMEOUTS) * self._cluster.config.election_ns)

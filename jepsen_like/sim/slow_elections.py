@@ -30,7 +30,8 @@ MAX_TERMS: Final = 5
 
 # Durations in election timeouts.
 SYNC_TIMEOUTS: Final = (0.01, 0.6, 1.4, 3.0, 5.0)
-# This allows for MAX_TERMS elections of two syncs each, and for the first entry.
+# This allows for MAX_TERMS elections of two syncs each, and for the first entry. Such disks are not
+# "healthy" in the sense of docs/guarantees.md, so its 10 election timeouts do not apply.
 COMMIT_TIMEOUTS: Final = 70
 # A rival's vote requests would arrive within this time.
 STABLE_TIMEOUTS: Final = 15

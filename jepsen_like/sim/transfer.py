@@ -1,8 +1,9 @@
 """The transfer of a snapshot between two members, chunk by chunk, and what can interrupt it.
 
 As in production, the content is sent separately from the frames, over a connection that is reliable
-until it breaks: by a cut link, the exit of either process, or a random reset. The receiver restores
-and stores each chunk as it arrives, and processes the message once everything is durable.
+until it breaks: by a cut link, the exit of either process, or a random reset. The sender may
+notice that only later. The receiver restores and stores each chunk as it arrives, and processes the
+message once everything is durable.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from jepsen_like.sim.net import PACKET_BYTES
 from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, StorageError
+from kvraft.server.transport.limits import SNAPSHOT_TRANSFER_TIMEOUT_MS
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member
@@ -24,6 +26,10 @@ if TYPE_CHECKING:
     from kvraft.core.storage.datadir import SnapshotWriter
 
 RESET_PROBABILITY = 0.03  # of each chunk
+# This share of the connections breaks silently, as after a power cut or behind a firewall.
+SILENT_SHARE = 0.5
+# TCP first retransmits after this time, and then doubles its pauses.
+RETRANSMISSION_MS = 200
 
 
 def send_snapshot(sender: Member, message: InstallSnapshot) -> None:
@@ -54,13 +60,20 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
             if error is None:
                 _Transfer(sender, peer, message, chain(first, stored), ended).connect()
             elif isinstance(error, StorageError):
+                sender.replica.core.report_snapshot_unreadable(message.meta)
                 ended(False)
             else:
                 raise error
 
         sender.write_files(lambda: list(islice(stored, 1)), on_opened)
     else:
-        chunks = iter([*sender.storage.read_snapshot(message.meta)])
+        try:
+            chunks = iter([*sender.storage.read_snapshot(message.meta)])
+        except StorageError as error:
+            sender.check_damaged("snapshot", str(error))
+            sender.replica.core.report_snapshot_unreadable(message.meta)
+            sender.world.after(MILLISECOND_NS, lambda: ended(False))
+            return
         sender.world.after(MILLISECOND_NS, _Transfer(sender, peer, message, chunks, ended).connect)
 
 
@@ -156,14 +169,31 @@ class _Transfer:
     def _wait_for_report(self) -> None:
         """Wait for the receiver's report, or until the connection is dead."""
         if not self._is_connected():
-            self._end(False)
+            self._notice_break()
         elif not self._over:
             self._world.after(50 * MILLISECOND_NS, self._wait_for_report)
 
     def _abort(self) -> None:
         self._world.fault("snapshot transfer aborted", *self._link)
         self._receiver.abandon()
-        self._end(False)
+        self._notice_break()
+
+    def _notice_break(self) -> None:
+        if self._sent_chunks and not self._over and self._sender.rng.random() < SILENT_SHARE:
+            self._world.fault("snapshot transfer died silently", *self._link)
+            self._retransmit(0)
+        else:
+            self._end(False)
+
+    def _retransmit(self, waited_ms: int) -> None:
+        """Wait until the peer's machine responds with a reset, or the transfer times out."""
+        left_ms = SNAPSHOT_TRANSFER_TIMEOUT_MS - waited_ms
+        if not left_ms or (waited_ms and self._network.reachable(*self._link)):
+            self._end(False)
+        else:
+            pause_ms = min(waited_ms + RETRANSMISSION_MS, left_ms)
+            retransmit = partial(self._retransmit, waited_ms + pause_ms)
+            self._world.after(pause_ms * MILLISECOND_NS, retransmit)
 
     def _end(self, ok: bool) -> None:
         if self._over:

@@ -19,7 +19,7 @@ from jepsen_like.check.history import History, Operation, Outcome
 from jepsen_like.check.replay import nodes_of
 from jepsen_like.sim.client_watches import ClientWatches
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.store.errors import StoreError
+from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
@@ -250,8 +250,8 @@ class SimulatedClient:
         self._get(self._any_member(), operation.node_path, quorum=True)
 
     def _may_repeat(self, request: Request) -> bool:
-        """A request with a TTL is not repeated: expiry is checked from the first request on."""
-        if self._workload.stopped or request.op == Op.COMMAND or request.ttl_seconds is not None:
+        """A command is not repeated: docs/guarantees.md allows only harmless repetitions."""
+        if self._workload.stopped or request.op == Op.COMMAND:
             return False
         return self._rng.random() < self._cluster.config.repeat_share
 
@@ -283,8 +283,7 @@ class SimulatedClient:
                 known = _outcome_of(outcome)
                 self._respond(member, operation, lambda: _set_outcome(operation, known))
             elif isinstance(outcome, StoreError):
-                error = outcome
-                self._respond(member, operation, lambda: _rejected(operation, error))
+                self._respond(member, operation, partial(_rejected, operation, outcome))
             else:
                 document = json.loads(outcome.body())
                 self._respond(member, operation, lambda: self._written(operation, document))
@@ -438,7 +437,9 @@ def _applied(operation: Operation, applied: Applied) -> None:
 
 
 def _rejected(operation: Operation, error: StoreError) -> None:
-    operation.outcome = Outcome.REFUSED
+    # A write that exceeds the quota must not reach the log.
+    is_evaluated = error.kind is not ErrorKind.QUOTA_EXCEEDED
+    operation.outcome = Outcome.REFUSED if is_evaluated else Outcome.FAILED
     operation.error = error.kind.name
     operation.index = error.index
 

@@ -6,10 +6,12 @@ Kills and power cuts can happen at any step or disk call, also during recovery.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.ttls import MAX_DRIFT_PPM
+from jepsen_like.sim.config import TRANSFER
 from jepsen_like.sim.disk import MODES
 
 if TYPE_CHECKING:
@@ -64,6 +66,13 @@ def crash_in_recovery(
         cluster.restart_later(victim, ms)
 
 
+def transfer(cluster: Cluster, *, member: int) -> None:
+    """Ask the leader to hand over to this member, or with 0 to the best one."""
+    leader = cluster.leader()
+    if leader is not None:
+        leader.deliver(leader.incarnation, partial(leader.replica.transfer_leadership, member))
+
+
 def pause(cluster: Cluster, *, member: int) -> None:
     """Pause the process (SIGSTOP); incoming data waits in its sockets."""
     victim = cluster.members.get(member)
@@ -104,6 +113,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "cut power": power,
     "cut power during I/O": end_at_call,
     "crash in recovery": crash_in_recovery,
+    TRANSFER: transfer,
     "pause": pause,
     "heal pause": resume,
     "suspend": suspend,
@@ -200,6 +210,16 @@ def _draw_power_everywhere(chooser: FaultChooser) -> None:
     _cut_power(chooser, chooser.numbers())
 
 
+def _draw_transfer(chooser: FaultChooser) -> None:
+    """As `etcdctl move-leader`; or as SIGTERM, where the process may exit before the election."""
+    leader, rng = chooser.cluster.leader(), chooser.rng
+    if leader is not None and rng.random() < 0.5:
+        chooser.act(TRANSFER, member=rng.choice(chooser.numbers()))
+    elif leader is not None:
+        chooser.act(TRANSFER, member=0)
+        chooser.later(rng.choice((2, 50)), "kill", member=leader.number, ms=chooser.down_ms())
+
+
 def _draw_pause(chooser: FaultChooser) -> None:
     """Pause for between less than an election timeout and 30 s; short pauses are more likely."""
     member = chooser.leader_or_any()
@@ -262,6 +282,7 @@ DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "cut power during I/O": _draw_power_at_call,
     "cut power to majority": _draw_power_majority,
     "cut power to all": _draw_power_everywhere,
+    TRANSFER: _draw_transfer,
     "pause": _draw_pause,
     "suspend": _draw_suspend,
     "suspend majority": _draw_suspend_majority,

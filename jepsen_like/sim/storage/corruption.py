@@ -2,8 +2,8 @@
 
 Flipped bits and missing or truncated files must be refused or make no difference, since everything
 that was saved had been acknowledged. A corrupt snapshot must make no difference while another one
-and the log after it remain. A missing end of the log cannot be told apart from a write that never
-arrived; recovery must then find the state after an earlier record.
+and the log after it remain. A missing or zeroed end of the log cannot be told apart from a write
+that never arrived; recovery must then find the state after an earlier record.
 """
 
 from __future__ import annotations
@@ -116,11 +116,16 @@ def cases(stored: Stored, bits: int, rng: random.Random) -> Iterator[CorruptionC
             )
         rest = {other: kept for other, kept in stored.files.items() if other != path}
         yield CorruptionCase("file gone", path, rest, earlier, spared)
+    data = stored.files[newest]
+    for size in offsets(data.rstrip(b"\0"), everywhere):
+        zeroed = {**stored.files, newest: data[:size].ljust(len(data), b"\0")}
+        yield CorruptionCase("end zeroed", f"{newest} from {size}", zeroed, len(stored.states) - 1)
 
 
 def expected(case: CorruptionCase) -> tuple[RecoveryOutcome, ...]:
     if case.kind == "untouched" or case.spared:
         return (RecoveryOutcome.WHOLE,)
+    # Assumption "honest disks" in docs/guarantees.md: the synced end of the log does not vanish.
     if case.earlier:
         return (RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.REFUSED)
     return (RecoveryOutcome.WHOLE, RecoveryOutcome.REFUSED)

@@ -12,7 +12,7 @@ from jepsen_like.sim.storage import command, corruption, cuts
 from jepsen_like.sim.storage.history import HISTORIES, RecoveryOutcome
 from kvraft.core.storage import record
 
-CORRUPTIONS = {"untouched", "bit flipped", "file cut off", "file gone"}
+CORRUPTIONS = {"untouched", "bit flipped", "file cut off", "file gone", "end zeroed"}
 POWER_CUTS = {
     "power cut, blocks of 512",
     "power cut, of 4096",

@@ -7,7 +7,14 @@ from inspect import signature
 import pytest
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
-from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SUSPEND_FAULTS, WIPE_FAULTS, SimConfig
+from jepsen_like.sim.config import (
+    FAULTS,
+    OBSERVER_FAULTS,
+    SUSPEND_FAULTS,
+    TRANSFER,
+    WIPE_FAULTS,
+    SimConfig,
+)
 from jepsen_like.sim.faults import ACTIONS, DRAWS
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.nemesis import Action
@@ -19,13 +26,15 @@ POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 
 
 def test_every_fault_can_be_drawn_and_every_heal_has_its_fault() -> None:
-    assert {*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS, *WIPE_FAULTS} == set(DRAWS)
+    assert {*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS, *WIPE_FAULTS, TRANSFER} == set(DRAWS)
     ends = {name.removeprefix("heal ") for name in ACTIONS if name.startswith("heal ")}
     assert ends <= set(ACTIONS)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", FAULTS + OBSERVER_FAULTS + SUSPEND_FAULTS + WIPE_FAULTS)
+@pytest.mark.parametrize(
+    "name", [*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS, *WIPE_FAULTS, TRANSFER]
+)
 def test_simulation_passes_with_each_fault_alone(name: str) -> None:
     config = SimConfig(observers=2, faults=(name,), fault_every_ms=300, safety_ms=4000)
     run = Run(7, config)
@@ -147,6 +156,42 @@ def test_wiped_member_is_rejected_and_can_be_replaced() -> None:
     advance(run, 6)
     assert run.world.faults["membership changed: add"] == 1
     end(run)
+
+
+def test_leader_hands_over_on_request() -> None:
+    run, leader = started()
+    successor = followers(run, leader)[0]
+    act(run, TRANSFER, member=successor.number)
+    advance(run, 0.2)
+    assert run.cluster.leader() is successor
+
+
+@pytest.mark.parametrize("fault", ["bit flip while running", "read error"])
+def test_member_with_a_damaged_log_runs_until_its_next_start(fault: str) -> None:
+    run, leader = started(QUIET._replace(snapshot_count=1000))
+    act(run, fault, member=leader.number, chance=1)
+    advance(run, 0.5)
+    assert run.cluster.leader() is leader
+    end(run)
+    assert run.world.faults["corruption detected at start"] == 1
+
+
+@pytest.mark.ci
+def test_leader_replaces_a_snapshot_that_it_cannot_read() -> None:
+    run, leader = started(QUIET._replace(snapshot_count=1000))
+    absent = followers(run, leader)[0]
+    absent.kill()
+    advance(run, 2)
+    act(run, "snapshot", members=[leader.number])
+    advance(run, 0.5)
+    leader.disk.is_damaged = True
+    for path, inode in leader.disk.names.items():
+        if path.endswith(".snap"):
+            inode.unreadable = 0
+    absent.start()
+    advance(run, 2)
+    assert run.world.faults["snapshot unreadable"]
+    assert absent.received_snapshots
 
 
 def test_member_with_a_rolled_back_disk_exits() -> None:

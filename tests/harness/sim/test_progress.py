@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.config import SimConfig
+from jepsen_like.sim.config import MIXED_FAULTS, SimConfig
 from jepsen_like.sim.progress import IDLE_FAULTS
 from jepsen_like.sim.run import Run, run_seed
 from jepsen_like.sim.slow_elections import ALL_RESTARTED, BOOTSTRAP, LEADER_KILLED, SlowElection
@@ -22,6 +22,7 @@ CONFIG = SimConfig(safety_ms=500, clients=2, v3_clients=1)
         ("all disks slow", True, "all disks slow"),
         ("the slowest disk at the leader", True, "the slowest disk at the leader"),
         (ALL_RESTARTED, True, ALL_RESTARTED),
+        (MIXED_FAULTS, True, MIXED_FAULTS),
     ],
 )
 def test_majority_makes_progress_during_a_fault(fault, at_leader, situation):

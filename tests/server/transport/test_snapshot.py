@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import random
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from urllib.parse import urlsplit
 

@@ -1,0 +1,84 @@
+"""Checks the guarantee of availability: writes succeed within 10 election timeouts.
+
+Each healthy member gets a write at every tick, until it has acknowledged one. So the result does
+not depend on the pauses and timeouts of the workload's clients. The liveness phase checks this once
+the faults end, and the progress phase again and again while a minority stays faulty.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from jepsen_like.base import SECOND_NS, Violation
+from kvraft.core.store.event import Event
+from kvraft.core.store.request import Op, Request
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from jepsen_like.sim.cluster import Cluster
+    from jepsen_like.sim.member import Member
+
+# This is the number in docs/guarantees.md.
+AVAILABLE_TIMEOUTS: Final = 10
+# Catching up may extend the wait by this much in total. Without a limit, a member that never
+# catches up would pass.
+MAX_CATCH_UP_NS: Final = 30 * SECOND_NS
+WRITE: Final = Request(Op.SET, b"/_available")
+
+
+def expect_writes(
+    cluster: Cluster,
+    members: list[Member],
+    situation: str,
+    since_ns: int = 0,
+    is_majority: Callable[[], bool] = lambda: True,
+) -> None:
+    """Run until each of these healthy members has acknowledged a write. Raises Violation.
+
+    The time counts from `since_ns`, if that is later than now. Nothing is expected once a
+    membership change has made `is_majority` false.
+    """
+    world, config = cluster.world, cluster.config
+    budget_ns = AVAILABLE_TIMEOUTS * config.election_ns
+    deadline_ns = max(world.now_ns, since_ns) + budget_ns
+    last_deadline_ns = deadline_ns + MAX_CATCH_UP_NS
+    # These members have acknowledged a write, or need not.
+    done: set[int] = set()
+    acknowledged = False
+
+    def on_outcome(number: int, outcome: object) -> None:
+        nonlocal acknowledged
+        if isinstance(outcome, Event):
+            acknowledged = True
+            done.add(number)
+
+    while is_majority():
+        staying = [one for one in members if not cluster.is_removed(one.number)]
+        # The guarantee covers only the members that reach the leader, but at least one.
+        if (leader := cluster.leader()) is not None:
+            reaches = partial(cluster.network.reachable, leader.number)
+            done.update(one.number for one in staying if not reaches(one.number))
+        waiting = [one for one in staying if not (acknowledged and one.number in done)]
+        if not waiting:
+            return
+        if world.now_ns >= deadline_ns:
+            raise Violation(
+                f"members {[one.number for one in waiting]} acknowledge no write within "
+                f"{AVAILABLE_TIMEOUTS} election timeouts, {situation}"
+            )
+        for member in waiting:
+            if member.up and member.accepting():
+                write = partial(member.replica.propose, WRITE, partial(on_outcome, member.number))
+                member.deliver(member.incarnation, write)
+        # Assumption "healthy" in docs/guarantees.md: a member that lags far must first catch up.
+        if leader is not None and any(_is_catching_up(leader, one) for one in waiting):
+            deadline_ns = min(deadline_ns + config.tick_ns, last_deadline_ns)
+        world.run_until(min(world.now_ns + config.tick_ns, deadline_ns))
+
+
+def _is_catching_up(leader: Member, member: Member) -> bool:
+    """Whether the member needs a snapshot, or entries that the leader has only on its disk."""
+    progress = leader.replica.core.progress.get(member.number)
+    return progress is not None and progress.backlog is not None
