@@ -36,9 +36,6 @@ DEAD = RunState("loaded", "inactive", "dead")
 RUNNING = RunState("loaded", "active", "running")
 FAILED = RunState("loaded", "failed", "failed")
 STOPPING = RunState("loaded", "deactivating", "stop")
-# Clients reconnect within this time of each other. failures.md counts a machine as unresponsive if
-# it takes half of `agent_ttl`, and flannel.md allows ten seconds to reacquire a lease.
-RECONNECT_S = 2.0
 
 
 def unit(text: str = "") -> UnitFile:
@@ -355,14 +352,14 @@ class _LinkedWatch(FakeWatch):
         return held
 
 
-async def cut_links(run: LayerRun, links: Sequence[Link], seconds: float) -> None:
-    """Cut these links for a while, then put each back as it was, one after another."""
+async def cut_links(run: LayerRun, links: Sequence[Link], seconds: float, spread_s: float) -> None:
+    """Cut these links for a while, then put each back as it was, within `spread_s`."""
 
     async def cut(link: Link) -> None:
         was_cut, link.cut = link.cut, True
         if run.rng.random() < 0.7:
             link.drop_connections()
-        await asyncio.sleep(seconds + run.rng.uniform(0, RECONNECT_S))
+        await asyncio.sleep(seconds + run.rng.uniform(0, spread_s))
         link.cut = was_cut
 
     await asyncio.gather(*map(cut, links))

@@ -43,6 +43,8 @@ REPAIRED_S: Final = 10.0  # until a removed route is back
 COMPLETE_S: Final = 75.0
 # A lease gets this TTL so that it expires during a fault.
 SHORT_S: Final = 20
+# The guarantee allows a lease to stay lost for 10 s. The rest of that time is for failed requests.
+RECONNECT_S: Final = 2.0
 
 
 class Host:
@@ -200,7 +202,7 @@ class FlannelSim:
     async def outage(self, seconds: float, hosts: list[Host]) -> None:
         """Cut some hosts off from the store for a while."""
         self.run.log(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
-        await cut_links(self.run, [host.link for host in hosts], seconds)
+        await cut_links(self.run, [host.link for host in hosts], seconds, RECONNECT_S)
 
     async def lose_leases(self) -> None:
         """End all or some leases while no host can renew them."""

@@ -44,6 +44,7 @@ SLOWEST_S: Final = 12.0  # maximum time for a unit to stop
 TAKEOVER_S: Final = 5.0
 # This exceeds the time for which a unit that does not stop can delay its machine's shutdown.
 HEALED_S: Final = 150.0
+RETRY_S: Final = 2.0  # a failed request and the pause after it
 QUIET_S: Final = 10.0  # period in which no unit may move
 
 
@@ -56,6 +57,8 @@ class FleetSim:
         self.registry = Registry(self.store, KEYS)
         self.commands = UnitCommands(self.registry)
         self.ttl_s = rng.choice(TTLS_S)
+        # The guarantees assume that a machine reports within half of `agent_ttl` after an outage.
+        self.reconnect_s = self.ttl_s / 2 - RETRY_S
         self.hosts = [self._host(number) for number in range(rng.randint(3, 5))]
         self.names = [f"u{number}.service" for number in range(rng.randint(5, 12))]
         self.duplicates: list[str] = []
@@ -114,7 +117,10 @@ class FleetSim:
         self.run.log(f"the store is away for {seconds:.1f} s")
         self.store.down = True
         asyncio.get_running_loop().call_later(seconds, setattr, self.store, "down", False)
-        await cut_links(self.run, [host.link for host in self.hosts], seconds)
+        spread_s = self.rng.choice((0, self.reconnect_s))
+        await cut_links(self.run, [host.link for host in self.hosts], seconds, spread_s)
+        # A late machine that is cut off again before it renews its key has not reconnected in time.
+        await asyncio.sleep(spread_s and self.ttl_s / 3)
 
     def heal(self, host: Host) -> None:
         """Bring a machine back into the fleet, whatever was done to it."""
@@ -554,7 +560,7 @@ async def _reconnect(sim: FleetSim, host: Host) -> None:
     if sim.rng.random() < 0.3:
         sim.run.log(f"restart {host.name}")
         await host.kill()
-    await asyncio.sleep(sim.rng.uniform(0, sim.ttl_s / 5))
+    await asyncio.sleep(sim.rng.uniform(0, sim.reconnect_s))
     sim.heal(host)
 
 

@@ -159,7 +159,7 @@ class LocksSim:
     async def outage(self, links: list[Link], seconds: float) -> None:
         """Cut some contenders off from the store for a while."""
         self.run.log(f"{len(links)} programs are cut off for {seconds:.1f} s")
-        await cut_links(self.run, links, seconds)
+        await cut_links(self.run, links, seconds, min(TTLS_S))
 
 
 async def execute(run: LayerRun) -> list[str]:
