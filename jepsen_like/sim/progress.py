@@ -82,6 +82,8 @@ IDLE_HUNG_DISK: Final = "an idle cluster and a hung disk"
 IDLE_FAULTS: Final = (IDLE_RESTART, IDLE_CLOCK_BEHIND, IDLE_CLOCK_CHANGE, IDLE_HUNG_DISK)
 IDLE_TTL_S: Final = 40
 IDLE_S: Final = (15, 22)
+# No member publishes the smaller step, so only an idle cluster's timestamps record it.
+IDLE_STEPS_NS: Final = (3 * SECOND_NS // 4, 10 * SECOND_NS)
 # The manual allows an idle cluster this long between two timestamps.
 IDLE_STAMP_NS: Final = 5 * SECOND_NS
 
@@ -318,17 +320,19 @@ class ProgressCheck:
     def _restart_when_idle(self, fault: str) -> int:
         """Restart all members, and return how long the cluster was down."""
         world, members = self._world, self._cluster.running()
+        step_ns = self._rng.choice(IDLE_STEPS_NS)
         for member in members:
             if fault == IDLE_RESTART:
                 # The snapshot replaces the entries with the last timestamp.
                 member.deliver(member.incarnation, member.take_snapshot_now)
-            elif fault == IDLE_CLOCK_BEHIND:
-                member.clock.wall_offset_ns -= 3600 * SECOND_NS
-            else:
-                member.clock.wall_offset_ns += 10 * SECOND_NS
+            elif fault == IDLE_CLOCK_CHANGE:
+                member.clock.wall_offset_ns += step_ns
         # A restart expires keys by a changed clock unless a timestamp has recorded the change.
         pause_ns = IDLE_STAMP_NS if fault == IDLE_CLOCK_CHANGE else 0
         world.run_until(world.now_ns + pause_ns + SECOND_NS)
+        if fault == IDLE_CLOCK_BEHIND:
+            for member in members:
+                member.clock.wall_offset_ns -= 3600 * SECOND_NS
         began_ns = world.now_ns
         self._restart()
         return world.now_ns - began_ns
