@@ -140,7 +140,8 @@ class ReadSource(Protocol):
 class Readiness:
     """Decides when a member that has just started may serve clients.
 
-    Once ready, it stays so, except while `is_loading`, `is_in_wrong_cluster` or `is_isolated`.
+    Once ready, it stays so, except while `is_loading`, `is_in_wrong_cluster`, `is_isolated` or
+    `is_unfilled`.
     """
 
     def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
@@ -198,9 +199,15 @@ class Readiness:
         """
         return len(self._foreign_peers) > 0 and self._replica.core.term <= FIRST_TERM
 
+    def is_unfilled(self) -> bool:
+        """True if no leader has appeared in time, and this member has none of its peers' data."""
+        return self._replica.core.lacks_peers_data() and self._is_leader_overdue()
+
     def tick(self) -> None:
         """Measure for how long the disk has kept this member from receiving entries."""
         core = self._replica.core
+        if self.is_unfilled():
+            self._auth_is_current = False
         is_stalled = core.commit == self._last_commit and core.is_behind_in_writing()
         self._stalled_ticks = self._stalled_ticks + 1 if is_stalled else 0
         self._last_commit = core.commit
@@ -261,16 +268,21 @@ class Readiness:
         return self.awaits_vote() and waited_ticks < 2 * core.settings.election_ticks
 
     def _may_serve_without_leader(self) -> bool:
-        """True if no leader has appeared in time. Ticks measure that, so a pause does not count.
+        """True if no leader has appeared in time, and this member's own data will do.
 
         A sole voter may have acknowledged its whole log, and needs nobody to commit it again.
         """
-        if self.is_in_wrong_cluster():
+        if self.is_in_wrong_cluster() or self.is_unfilled():
             return False
         core = self._replica.core
         is_sole_voter = core.membership.voters == (core.member_id,)
         if is_sole_voter and self._replica.applied_index < self._recovered_last:
             return False
+        return self._is_leader_overdue()
+
+    def _is_leader_overdue(self) -> bool:
+        """Ticks measure the wait, so a pause does not count."""
+        core = self._replica.core
         return core.leader == 0 and core.ticks >= 2 * core.settings.election_ticks
 
     def catch_up(self) -> None:

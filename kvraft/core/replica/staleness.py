@@ -15,6 +15,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from kvraft.core.ids import format_id
+
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import Unavailable
     from kvraft.core.replica.replica import Replica
@@ -36,14 +38,22 @@ HISTORY_MISMATCH: Final = (
     "without their disks or on older disk images. Either side may have the only copy of the data, "
     "so delete nothing; check the disks of all members (see docs/troubleshooting.md)"
 )
-# With these reasons, a member is apart from the cluster, so it cannot even reach the leader.
-MISMATCHES: Final = (WRONG_CLUSTER, HISTORY_MISMATCH)
-STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
-EMPTIED_PEER: Final = (
-    "a member has returned without its data, so it does not count for the quorum. Start the missing"
-    " members or, if they are lost, run kvraft force-new-cluster on an intact member (see"
-    " docs/members.md)"
+_EMPTIED_ADVICE: Final = (
+    "If no leader is elected, start the missing members or, if they are lost, run kvraft"
+    " force-new-cluster on an intact member (see docs/members.md)"
 )
+UNFILLED: Final = (
+    "this member has no data, but a peer has. If it has returned without its data, it does not"
+    f" count for the quorum until a leader has refilled it. {_EMPTIED_ADVICE}"
+)
+# This follows a member's ID and name.
+EMPTIED_PEER: Final = (
+    "has returned without its data, so it does not count for the quorum until a leader has refilled"
+    f" it. {_EMPTIED_ADVICE}"
+)
+# With these reasons, a member is apart from the cluster, so it cannot even reach the leader.
+MISMATCHES: Final = (WRONG_CLUSTER, HISTORY_MISMATCH, UNFILLED)
+STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
 
 
 class Staleness:
@@ -82,6 +92,8 @@ class Staleness:
             return WRONG_CLUSTER
         if self._replica.readiness.is_isolated():
             return HISTORY_MISMATCH
+        if self._replica.readiness.is_unfilled():
+            return UNFILLED
         # Without another leader, no member is known to be better than this one.
         if self._is_out_of_space() and core.leader and core.leader != core.member_id:
             return OUT_OF_SPACE
@@ -95,10 +107,15 @@ class Staleness:
         is_late = self._stalled_ticks * self._tick_ms >= self._replica.settings.request_timeout_ms
         return is_late and core.leader != 0 and core.commit == self._commit
 
-    def is_blocked_by_emptied_peer(self) -> bool:
-        """True if there is no leader, and a voter has lost its data."""
+    def election_obstacle(self) -> str:
+        """Name a voter that has lost its data, while there is no leader; otherwise empty."""
         core = self._replica.core
-        return core.leader == 0 and bool(core.emptied_voters())
+        if core.leader or not (voters := core.emptied_voters()):
+            return ""
+        return self.describe_emptied(min(voters))
+
+    def describe_emptied(self, member: int) -> str:
+        return f"member {format_id(member)} ({self._replica.members[member].name}) {EMPTIED_PEER}"
 
     def _is_out_of_space(self) -> bool:
         """True while the disk is full, and afterwards until the member has caught up."""

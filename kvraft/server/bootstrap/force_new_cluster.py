@@ -33,6 +33,7 @@ from kvraft.core.raft.entry import (
 )
 from kvraft.core.replica import membership
 from kvraft.core.replica.membership import ChangeContext
+from kvraft.core.replica.reads import FIRST_TERM
 from kvraft.core.storage.recover import LogTail
 from kvraft.core.store.request import Request, encode_request
 from kvraft.lib.net.addresses import server_address
@@ -115,7 +116,8 @@ async def force_new_cluster(
             f"member {format_id(own_id)} joined, but never received any data; use another member, "
             "or restore a backup"
         )
-    active = await probe(recovered.identity.cluster_id, other_members(storage, recovered, store))
+    others = other_members(storage, recovered, store)
+    active = await probe(recovered.identity.cluster_id, others)
     if led := [found for found in active if found.leader]:
         raise ClusterNotLost(_not_lost_message(own_id, led))
     _compare_logs(recovered, active)
@@ -125,6 +127,8 @@ async def force_new_cluster(
     await loop.run_in_executor(None, storage.save, forced.hard_state, entries, True)
     own, cluster = (format_id(i) for i in recovered.identity)
     kept = last_index(recovered) - recovered.hard_state.commit
+    if others and recovered.snapshot is None and recovered.entries[-1].term == FIRST_TERM:
+        _log.warning("this member has no data; if another has, force that one and discard this one")
     if kept:
         _log.warning(
             "keeping entries after the commit index, because they may have been acknowledged: %d",

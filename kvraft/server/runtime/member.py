@@ -29,7 +29,7 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.replica import DISK_FULL
-from kvraft.core.replica.staleness import EMPTIED_PEER, HISTORY_MISMATCH_PREFIX, MISMATCHES, STALLED
+from kvraft.core.replica.staleness import HISTORY_MISMATCH_PREFIX, MISMATCHES, STALLED
 from kvraft.core.storage import Identity
 from kvraft.core.store.marks import contradict
 from kvraft.core.store.store import Store
@@ -436,11 +436,9 @@ class Member:
             return DISK_FULL
         if self.rejection_reason in MISMATCHES:
             return self.rejection_reason
-        # This is the cause of any staleness, so it comes first.
-        if self._driver.staleness.is_blocked_by_emptied_peer():
-            return EMPTIED_PEER
-        if self.rejection_reason:
-            return self.rejection_reason
+        # An emptied peer is the cause of any staleness, so it comes first.
+        if reason := self._driver.staleness.election_obstacle() or self.rejection_reason:
+            return reason
         if self._driver.staleness.is_stalled():
             return STALLED
         v3 = self._replica.store.v3

@@ -48,7 +48,7 @@ class Trio:
             return json.loads(await response.read())
 
     async def lose_a_disk(self):
-        """Only `a` keeps a write that `b` has acknowledged. Returns `c`, which waits with `b`."""
+        """Only `a` keeps a write that `b` has acknowledged. Returns `b` and `c`, which wait."""
         a, b, c = [await self.start(name) for name in "abc"]
         await until(lambda: len(c.running_member.replica.core.started) == 3)
         # A write saves the commit index of the entries before it.
@@ -60,7 +60,7 @@ class Trio:
         b, c = await self.start("b"), await self.start("c")
         await until(c.running_member.replica.core.emptied_voters)
         assert b.running_member.replica.core.leader == c.running_member.replica.core.leader == 0
-        return c
+        return b, c
 
 
 async def write(node, key):
@@ -80,12 +80,12 @@ async def trio(tmp_path):
 @pytest.mark.asyncio
 @pytest.mark.ci
 async def test_intact_member_names_the_cause_and_waits_for_the_third(trio, caplog):
-    c = await trio.lose_a_disk()
+    _, c = await trio.lose_a_disk()
     await until(lambda: WARNING in caplog.text)
     health = await trio.health("c")
     assert health["health"] == "false"
     for text in health["reason"], caplog.text:
-        assert "without its data" in text
+        assert WARNING in text
         assert "tart the missing members" in text
         assert "kvraft force-new-cluster" in text
     assert caplog.text.count(WARNING) == 1
@@ -100,13 +100,40 @@ async def test_intact_member_names_the_cause_and_waits_for_the_third(trio, caplo
 
 @pytest.mark.asyncio
 @pytest.mark.ci
-async def test_intact_member_can_be_forced_beside_the_emptied_one(trio):
-    c = await trio.lose_a_disk()
+async def test_emptied_member_serves_no_keys_while_it_waits(trio):
+    b, _ = await trio.lose_a_disk()
+    await until(lambda: b.running_member.member.rejection_reason)
+    assert "this member has no data" in (await trio.health("b"))["reason"]
+    assert await trio.health("b", "?serializable=true") == {"health": "true"}
+    async with aiohttp.ClientSession() as session:
+        for path in "keys/before", "members":
+            with pytest.raises(aiohttp.ClientConnectionError):
+                await session.get(f"{trio.client_urls['b']}/v2/{path}")
+
+    await trio.start("a")
+    await write(b, "/after")
+    async with kvraft.Client(trio.client_urls["b"]) as client:
+        assert (await client.get("/order")).value == "value"
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_forcing_a_member_without_data_warns(trio, caplog):
+    await (await trio.start("b")).stop()
+    await trio.start("b", force_new_cluster=True)
+    assert "this member has no data" in caplog.text
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_intact_member_can_be_forced_beside_the_emptied_one(trio, caplog):
+    _, c = await trio.lose_a_disk()
     await c.stop()
     c = await trio.start("c", force_new_cluster=True)
     await c.wait_ready(TIMEOUT_S)
     await write(c, "/after")
     assert (await c.get("/before")).value == "value"
+    assert "force that one" not in caplog.text
 
 
 @pytest.mark.asyncio
