@@ -219,7 +219,9 @@ class Backend:
             others = [members[id_] for id_ in lacking if id_ != self.member_id]
             # A member that has published its URLs without v3 will not change by itself.
             hopeless = any(other.client_urls for other in others) and waited_s > self.election_s
-            if others and (hopeless or waited_s > min(MAX_ENABLE_WAIT_S, self.timeout_s)):
+            is_due = hopeless or waited_s > min(MAX_ENABLE_WAIT_S, self.timeout_s)
+            # A member without its peers' data cannot know their flags.
+            if others and is_due and not self.replica.core.lacks_peers_data():
                 names = ", ".join(other.name or format_id(other.id) for other in others)
                 raise RpcError(
                     Code.FAILED_PRECONDITION if hopeless else Code.UNAVAILABLE,
