@@ -18,7 +18,7 @@ from jepsen_like.mutants.mutant import (
     scenario,
     wraps,
 )
-from jepsen_like.mutants.situations import CALM, CUTS, ROUGH
+from jepsen_like.mutants.situations import CALM, CUTS, ROUGH, at
 from kvraft.core.raft import core, election, replication
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.log import RaftLog
@@ -74,7 +74,8 @@ def _skip_own_term_rule(core: RaftCore) -> None:
 
 
 def _vote_twice() -> list[Patch]:
-    return [(election, "_may_vote_for", lambda core, candidate: True)]
+    """Candidates keep their own vote. Otherwise the ledger would report its loss first."""
+    return [(election, "_may_vote_for", lambda core, candidate: core.vote != core.member_id)]
 
 
 def _vote_for_shorter_log() -> list[Patch]:
@@ -266,11 +267,10 @@ MUTANTS: Final = (
         "two votes", "A member votes twice in one term.",
         _vote_twice,
         SimRuns(
-            ROUGH._replace(
-                members=5, pre_vote=False, tick_ms=29, election_ticks=2, fault_every_ms=120,
-                faults=("kill leader", "isolate leader"),
-            ),
+            ROUGH._replace(pre_vote=False, tick_ms=29, clients=2, safety_ms=1000),
             "both lead term|two leaders in one term",
+            # On slow links, two members often campaign before either hears from the other.
+            script=(at(0, "delay", members=[1, 2, 3], ms=100, jitter_ms=0),),
         ),
     ),
     define(

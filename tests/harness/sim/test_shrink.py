@@ -148,4 +148,4 @@ def test_known_mutants_shrink_to_at_most_five_actions(name: str) -> None:
 def failures(runs: SimRuns) -> Iterator[Scenario]:
     for seed in range(1, runs.seeds + 1):
         with suppress(NoFailure):
-            yield of_seed(Run(seed, runs.config))
+            yield of_seed(Run(seed, runs.config, runs.script or None))
