@@ -52,8 +52,9 @@ _OMISSIONS: Final = (
     ),
 )
 NO_QUORUM: Final = "no quorum"
-# A member that reports this may have the only copy of the data, which the backup then lacks.
-_MISMATCH: Final = re.compile("(cluster ID|history) mismatch")
+# A member that reports this may have the only copy of the data, or have lost it with its disk.
+# Either way, the backup may lack writes.
+_MISMATCH: Final = re.compile("(cluster ID|history) mismatch|this member has no data")
 _log: Final = logging.getLogger(__name__)
 
 
