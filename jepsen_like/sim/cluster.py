@@ -157,7 +157,9 @@ class Cluster:
         if not self.config.check_core:
             return
         wiped = [member.number for member in self.members.values() if member.emptied]
-        invariants.check_cluster([member.replica.core for member in self.running()], wiped)
+        cores = [member.replica.core for member in self.running()]
+        invariants.check_cluster(cores)
+        invariants.check_intact(cores, wiped)
 
     def heal(self, members: list[Member]) -> int:
         """End all faults for these members, and stop the others permanently.

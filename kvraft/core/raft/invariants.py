@@ -212,11 +212,8 @@ def check_delta(before: CoreState, after: CoreState) -> None:
             raise _violation(me, "a leader shortened its log")
 
 
-def check_cluster(cores: Sequence[RaftCore], wiped: Container[int] = ()) -> None:
-    """Raise InvariantViolation unless these members of one cluster agree with each other.
-
-    `wiped`: the members that have lost their data at some time.
-    """
+def check_cluster(cores: Sequence[RaftCore]) -> None:
+    """Raise InvariantViolation unless these members of one cluster agree with each other."""
     leaders: dict[int, int] = {}
     for core in cores:
         if core.role is Role.LEADER:
@@ -224,17 +221,17 @@ def check_cluster(cores: Sequence[RaftCore], wiped: Container[int] = ()) -> None
             if other != core.member_id:
                 raise _violation(core.member_id, f"{other:x} leads the same term")
             _check_leader_completeness(core, cores)
-        if core.member_id not in wiped:
-            _check_intact(core, cores)
     for one, another in combinations(cores, 2):
         _check_pair(one, another)
 
 
-def _check_intact(intact: RaftCore, cores: Sequence[RaftCore]) -> None:
-    """Check that no member could take this one for emptied, not even after a crash."""
-    me = intact.member_id
-    # The log shows a received snapshot before the disk has it, and no longer the entries before it.
-    if intact.installing is None and emptied.is_disk_blank(intact):
+def check_intact(cores: Sequence[RaftCore], wiped: Container[int]) -> None:
+    """Raise InvariantViolation if a voter that was never wiped could look emptied after a crash."""
+    for intact in cores:
+        me = intact.member_id
+        # While a snapshot is being installed, the log no longer shows what the disk has.
+        if me in wiped or intact.installing is not None or not emptied.is_disk_blank(intact):
+            continue
         for core in cores:
             if emptied.emptied_voters(core, {me}):
                 raise _violation(me, f"an intact voter counts as emptied at {core.member_id:x}")

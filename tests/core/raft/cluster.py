@@ -318,7 +318,9 @@ class Cluster:
             while self.queue:
                 self.deliver(self.queue.popleft())
                 busy = True
-            invariants.check_cluster([host.core for host in self.up()], self.wiped)
+            cores = [host.core for host in self.up()]
+            invariants.check_cluster(cores)
+            invariants.check_intact(cores, self.wiped)
             if not busy:
                 return
         raise AssertionError("the cluster never becomes idle")

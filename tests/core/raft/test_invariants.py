@@ -206,7 +206,7 @@ def test_logs_match_up_to_their_last_common_entry(one, other, commit, violation)
 def test_blank_voter_may_count_as_started_only_if_it_was_wiped():
     cluster = Cluster((1, 2, 3), settings=RaftSettings(1, initial_term=1))
     cores = [host.core for host in cluster.up()]
-    expect(None, invariants.check_cluster, cores)
+    expect(None, invariants.check_intact, cores, ())
     cluster.core(1).set_started(frozenset({2}))
-    expect("member 2: an intact voter counts as emptied at 1", invariants.check_cluster, cores)
-    expect(None, invariants.check_cluster, cores, {2})
+    expect("member 2: an intact voter counts as emptied at 1", invariants.check_intact, cores, ())
+    expect(None, invariants.check_intact, cores, {2})

@@ -112,7 +112,8 @@ class Chaos:
 
     def check(self) -> None:
         cores = [host.core for host in self.cluster.up()]
-        invariants.check_cluster(cores, self.cluster.wiped)
+        invariants.check_cluster(cores)
+        invariants.check_intact(cores, self.cluster.wiped)
         for host in self.cluster.up():
             core = host.core
             self.max_commit = max(self.max_commit, core.commit)
