@@ -207,6 +207,6 @@ def _describe_error_response(status: int, body: bytes, user: str) -> str:
         return f"{text}; auth is enabled: use --user root"
     if status == 404:
         return "this server does not support backups; use the client URL of a kvraft member"
-    if "timed out" in text or "leader" in text:
+    if ("timed out" in text or "leader" in text) and not _MISMATCH.search(text):
         return f"{NO_QUORUM}: {text}"
     return f"{status}: {text}"
