@@ -144,14 +144,29 @@ def test_removal_deletes_the_offset_of_a_member():
     assert cluster[1].store.get_record(b"/0/members/3/clockOffset") is None
 
 
-@pytest.mark.parametrize(("downtime_s", "ttl_left_s"), [(20, 600), (100, 500)])
+@pytest.mark.parametrize(("downtime_s", "ttl_left_s"), [(0.5, 600), (20, 580.75), (100, 500)])
 def test_restart_from_a_snapshot_takes_no_step_from_a_ttl(downtime_s, ttl_left_s):
     cluster = _stepped(2 * HOUR)
     cluster.put(1, b"/lock", ttl=600)
     cluster.settle()
-    cluster.clock.advance(downtime_s * SECOND)
+    cluster.clock.advance(int(downtime_s * SECOND))
     store = cluster[1].store
     store.set_offset(0)  # as in a store that is loaded from a snapshot
     now_ns = cluster.restart(1).log_time.now_ns()
     assert store.get(b"/lock").expiration_ns - now_ns == ttl_left_s * SECOND
     assert {event.offset_ns for event in store.history.slots if event} == {2 * HOUR}
+
+
+@pytest.mark.parametrize("downtime_s", [2, 20, 100])
+def test_restart_from_snapshots_with_right_clocks_records_no_offset(downtime_s):
+    cluster = _stepped(0)
+    cluster.put(1, b"/lock", ttl=600)
+    cluster.settle()
+    index = cluster[1].store.index
+    cluster.clock.advance(downtime_s * SECOND)
+    for member in (1, 2, 3):
+        cluster.restart(member)
+    cluster.tick(60)
+    store = cluster[1].store
+    # Each member has published its name and URLs again.
+    assert (store.index, store.offset_ns) == (index + 3, 0)
