@@ -130,6 +130,10 @@ class Chaos:
         """Heal everything: the cluster has to work again, unless its last member was removed."""
         cluster = self.cluster
         cluster.heal()
+        # A mix is safe, but may fail to elect a leader; see `RaftSettings.pre_vote`.
+        if len({host.settings.pre_vote for host in cluster.hosts.values()}) > 1:
+            for host in cluster.hosts.values():
+                host.settings = host.core.settings = host.settings._replace(pre_vote=True)
         for host in cluster.hosts.values():
             host.slow = False
             if host.up:
