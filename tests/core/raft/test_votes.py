@@ -83,6 +83,13 @@ def test_duration_of_a_vote_is_added_to_each_timeout_until_there_is_a_leader(syn
     assert ticks_to_campaign(core) == 10
 
 
+def test_vote_after_a_hung_disk_does_not_wait_as_long_again():
+    core = slow_voter(300)
+    core.step(vote(2))
+    flush(core)
+    assert ticks_to_campaign(core) == (2 + limits.MAX_VOTE_WAIT_TIMEOUTS) * 10
+
+
 @pytest.mark.parametrize(
     ("sync_ticks", "timeout", "rivals_last", "wait"),
     [(4, 10, 1, 14), (4, 10, 0, 8), (1, 10, 1, 5), (4, 19, 1, 17)],
