@@ -69,7 +69,7 @@ def expect_writes(
                 f"{AVAILABLE_TIMEOUTS} election timeouts, {situation}"
             )
         for member in waiting:
-            if member.up and member.accepting():
+            if member.up and (member.accepting() or _is_too_far_behind(member, leader)):
                 write = partial(member.replica.propose, WRITE, partial(on_outcome, member.number))
                 member.deliver(member.incarnation, write)
         # Assumption "healthy" in docs/guarantees.md: a member that lags far must first catch up.
@@ -82,3 +82,16 @@ def _is_catching_up(leader: Member, member: Member) -> bool:
     """Whether the member needs a snapshot, or entries that the leader has only on its disk."""
     progress = leader.replica.core.progress.get(member.number)
     return progress is not None and progress.backlog is not None
+
+
+def _is_too_far_behind(member: Member, leader: Member | None) -> bool:
+    """Whether the leader's slow network alone explains why the member rejects its clients.
+
+    That is the exception for `--member-max-behind` in docs/guarantees.md. The member's writes must
+    still commit.
+    """
+    limit_ns = member.replica.settings.max_behind_s * SECOND_NS
+    if leader is None or not limit_ns:
+        return False
+    delay_ns, _ = member.cluster.network.slow.get(leader.number, (0, 0))
+    return 2 * delay_ns > limit_ns // 2 and member.replica.readiness.accepting()
