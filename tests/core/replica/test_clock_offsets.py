@@ -9,6 +9,7 @@ import pytest
 
 from kvraft.core.replica import membership
 from kvraft.core.replica.clock_offsets import inherited_offsets, median_offset_ns
+from kvraft.core.replica.log_time import lag_at_last_stamp
 from kvraft.core.store.request import Op, Request
 from kvraft.embedded.values import nodes_of
 from tests.core.replica.replicas import MS, TICK_MS, Cluster, Completion, led_by_one
@@ -176,3 +177,13 @@ def test_restore_with_right_clocks_records_no_offset(downtime_s):
     store = cluster[1].store
     # Each member has published its name and URLs again.
     assert (store.index, store.offset_ns) == (index + 3, 0)
+
+
+def test_restore_allows_for_an_unpublished_lag_beside_a_negative_offset():
+    # Log time has followed the leader's fast clock, so the other clocks are behind it.
+    cluster = _stepped(-24 * SECOND)
+    cluster.put(1, b"/lock", ttl=600)
+    cluster.settle()
+    store, lag_ns = cluster[1].store, SECOND // 2
+    assert store.offset_ns == -24 * SECOND
+    assert lag_at_last_stamp(None, store, store.now_ns + lag_ns, is_restored=True) == lag_ns
