@@ -75,6 +75,9 @@ def expect_writes(
         # Assumption "healthy" in docs/guarantees.md: a member that lags far must first catch up.
         if leader is not None and any(_is_catching_up(leader, one) for one in waiting):
             deadline_ns = min(deadline_ns + config.tick_ns, last_deadline_ns)
+            # Assumption "catches up" in docs/guarantees.md: the disks are faster than the writes.
+            if last_deadline_ns - deadline_ns < MAX_CATCH_UP_NS // 2:
+                cluster.config = cluster.config._replace(disk_bytes_per_s=0)
         world.run_until(min(world.now_ns + config.tick_ns, deadline_ns))
 
 
