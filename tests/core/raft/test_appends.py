@@ -120,6 +120,15 @@ def test_rejection_causes_one_probe_after_the_hint_and_before_the_rejected_entry
     assert replicated(core) == [probe]
 
 
+def test_repeated_probe_carries_only_its_first_entry():
+    core = pipelining()
+    commit(core, b"a", b"b", b"c")
+    reject(core, 4, 2)
+    assert replicated(core) == [(2, 3)]
+    heartbeat_reply(core, 3)
+    assert replicated(core) == [(2, 1)]
+
+
 def test_heartbeat_replies_cause_one_retry_per_tick():
     core = pipelining()
     core.propose([b"a"])
