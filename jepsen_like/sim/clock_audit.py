@@ -2,11 +2,13 @@
 
 If no voter has received the last leader's time since its start, the new leader measures the
 downtime by its wall clock. Keys then expire early by as much as that clock is ahead of the clock
-of the leader before. Every other election must ignore the wall clocks.
+of the leader before or, after a restore, of the median clock. Every other election must ignore the
+wall clocks.
 """
 
 from __future__ import annotations
 
+from statistics import median_low
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.core.raft.core import Role
@@ -55,6 +57,11 @@ class ClockAudit:
             self._readings.append(_Reading(now_ns, highest_ns, ends_outage=True))
         self._known_terms[number] = core.term
         self._readings.append(_Reading(now_ns, error_ns, ends_outage=False))
+
+    def backed_up(self, members: list[Member]) -> None:
+        """A backup passes on only the median offset, so a clock is fast if it is ahead of that."""
+        error_ns = median_low(member.clock.wall_offset_ns for member in members)
+        self._readings.append(_Reading(members[0].world.now_ns, error_ns, ends_outage=False))
 
     def _lacks_time(self, leader: Member) -> bool:
         """Whether this leader, and enough voters to elect it, lack the last leader's time."""
