@@ -106,7 +106,8 @@ class ClockCheck:
         can_spare = sum(one.number in voters for one in cluster.running()) > majority(len(voters))
         if event == "a restore":
             self._wait_for_clocks()  # a backup has only the offsets that were published
-            cluster.clocks.backed_up([cluster.members[one] for one in leader.replica.members])
+            listed = leader.replica.members.keys() & cluster.members.keys()
+            cluster.clocks.backed_up([cluster.members[number] for number in listed])
             Replacements(cluster).restore()
         elif event == "a failover" and can_spare:
             leader.kill()
