@@ -201,6 +201,7 @@ class ProgressCheck:
         """Whatever a minority suffers from, the others must keep acknowledging writes."""
         cluster, world, rng = self._cluster, self._world, self._rng
         self._situation = MIXED_FAULTS
+        self._use_default_window()
         mixes = {}
         for member in self._choose_minority(size):
             mixes[member.number] = faults = rng.sample(LASTING_FAULTS, rng.choice((1, 2, 2)))
@@ -213,6 +214,19 @@ class ProgressCheck:
         while world.now_ns < ends_ns:
             expect_writes(cluster, self._healthy, f"with the faults {mixes}")
             world.run_until(world.now_ns + rng.randint(0, cluster.config.election_ns))
+
+    def _use_default_window(self) -> None:
+        """Assumption "catches up" in docs/guarantees.md: the links are faster than the writes.
+
+        On a slow network, a window of two appends is not. No flag gives a server such a window.
+        """
+        cluster, count = self._cluster, DEFAULTS.max_inflight_appends
+        cluster.config = cluster.config._replace(max_inflight_appends=count)
+        for member in cluster.running():
+            core = member.replica.core
+            core.settings = core.settings._replace(max_inflight_appends=count)
+            for progress in core.progress.values():
+                progress.max_count = count
 
     def _inject(self, member: Member, fault: str) -> None:
         cluster, rng = self._cluster, self._rng
