@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
+from kvraft.core.replica.staleness import TOO_STALE
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 
@@ -25,6 +26,8 @@ AVAILABLE_TIMEOUTS: Final = 10
 # Catching up may extend the wait by this much in total. Without a limit, a member that never
 # catches up would pass.
 MAX_CATCH_UP_NS: Final = 30 * SECOND_NS
+# In the second half of that time, the workload's clients pause this long between requests.
+SLOW_THINK_MS: Final = 1000
 WRITE: Final = Request(Op.SET, b"/_available")
 
 
@@ -62,7 +65,7 @@ def expect_writes(
             done.update(one.number for one in staying if not reaches(one.number))
         waiting = [one for one in staying if not (acknowledged and one.number in done)]
         if not waiting:
-            return
+            break
         if world.now_ns >= deadline_ns:
             raise Violation(
                 f"members {[one.number for one in waiting]} acknowledge no write within "
@@ -75,10 +78,11 @@ def expect_writes(
         # Assumption "healthy" in docs/guarantees.md: a member that lags far must first catch up.
         if leader is not None and any(_is_catching_up(leader, one) for one in waiting):
             deadline_ns = min(deadline_ns + config.tick_ns, last_deadline_ns)
-            # Assumption "catches up" in docs/guarantees.md: the disks are faster than the writes.
+            # Assumption "catches up" in docs/guarantees.md: the writes are slower than the disks.
             if last_deadline_ns - deadline_ns < MAX_CATCH_UP_NS // 2:
-                cluster.config = cluster.config._replace(disk_bytes_per_s=0)
+                cluster.config = config._replace(think_ms=SLOW_THINK_MS)
         world.run_until(min(world.now_ns + config.tick_ns, deadline_ns))
+    cluster.config = config
 
 
 def _is_catching_up(leader: Member, member: Member) -> bool:
@@ -94,7 +98,7 @@ def _is_too_far_behind(member: Member, leader: Member | None) -> bool:
     still commit.
     """
     limit_ns = member.replica.settings.max_behind_s * SECOND_NS
-    if leader is None or not limit_ns:
+    if leader is None or member.staleness.rejection_reason() != TOO_STALE:
         return False
     delay_ns, _ = member.cluster.network.slow.get(leader.number, (0, 0))
     return 2 * delay_ns > limit_ns // 2 and member.replica.readiness.accepting()

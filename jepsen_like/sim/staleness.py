@@ -28,9 +28,12 @@ class CheckedStaleness:
         self._lengths.append(len(self._member.cluster.agreed.entries))
         self._staleness.tick()
 
+    def rejection_reason(self) -> str:
+        return self._staleness.rejection_reason()
+
     def accepts_clients(self) -> bool:
         """Whether clients may stay. Raises Violation if they may, but the member is too stale."""
-        if self._staleness.rejection_reason():
+        if self.rejection_reason():
             return False
         member = self._member
         if self._limit_s and member.replica.applied_index < self._lengths[0]:

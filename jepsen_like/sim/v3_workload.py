@@ -138,7 +138,7 @@ class V3Client:
         self._last_response: object = None
 
     def think(self) -> None:
-        mean_ns = self._config.think_ms * MILLISECOND_NS
+        mean_ns = self._workload.cluster.config.think_ms * MILLISECOND_NS
         self._world.after(self._rng.randint(mean_ns // 10, 2 * mean_ns), self._act)
 
     def _act(self) -> None:
