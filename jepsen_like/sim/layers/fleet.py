@@ -252,7 +252,7 @@ def send_command(sim: FleetSim) -> None:
         machine, drained = rng.choice(sim.hosts).name, rng.choice(("1", None))
         sim.run.log(f"{machine} gets the metadata drain={drained}")
         sim.begin(_ignore_errors(sim.registry.set_metadata(machine, DRAIN, drained)))
-    elif sim.commands.may_send(name):
+    else:
         sim.begin(_command(sim, name))
 
 

@@ -3,7 +3,7 @@
 A command that definitely failed has changed nothing. One with an unknown outcome may have been
 applied, wholly or in part, or may be applied at any later time. It never overwrites what a later
 command has changed, but it can recreate a destroyed unit. Otherwise an acknowledged command stays
-in effect until the next one. Concurrent commands may take effect in either order.
+in effect until the next one. Concurrent commands may take effect in any order.
 """
 
 from __future__ import annotations
@@ -20,8 +20,6 @@ from kvraft.layers.fleet.unit_file import UnitFile
 
 DONE: Final = "done"
 DESTROYED: Final = ""
-# A unit has at most this many concurrent commands, because more could explain nearly any state.
-AT_ONCE: Final = 2
 
 
 class UnitState(NamedTuple):
@@ -52,6 +50,14 @@ Outcomes = Callable[[UnitState | None], set[UnitState | None]]
 """Maps a unit's state to the states that a command may have left it in."""
 
 
+class Completed(NamedTuple):
+    """One of a unit's overlapping commands, which are listed in the order of their completion."""
+
+    outcomes: Outcomes
+    predecessors: int
+    """This many commands of the list had completed when this one began."""
+
+
 class UnitCommands:
     """Sends commands, and tracks for each unit the states that they may have led to."""
 
@@ -60,11 +66,7 @@ class UnitCommands:
         self._possible: dict[str, set[UnitState | None]] = defaultdict(lambda: {None})
         self._late: dict[str, list[UnitState]] = defaultdict(list)  # unknown outcomes
         self._open: dict[str, int] = defaultdict(int)
-        self._done: dict[str, list[Outcomes]] = defaultdict(list)
-
-    def may_send(self, name: str) -> bool:
-        """Whether another concurrent command for this unit could still be checked."""
-        return self._open[name] + len(self._done[name]) < AT_ONCE
+        self._done: dict[str, list[Completed]] = defaultdict(list)
 
     async def submit(self, name: str, file: UnitFile, desired: DesiredState) -> str:
         """Submit a unit file; returns the outcome."""
@@ -111,6 +113,7 @@ class UnitCommands:
         self, name: str, command: Awaitable[int], done: Outcomes, unknown: Outcomes
     ) -> str:
         self._open[name] += 1
+        predecessors = len(self._done[name])
         outcomes, outcome = done, DONE
         try:
             await command
@@ -121,9 +124,9 @@ class UnitCommands:
         except (ClientError, WriteConflict) as error:
             outcomes, outcome = lambda old: {old}, f"failed: {type(error).__name__}"
         self._open[name] -= 1
-        self._done[name].append(outcomes)
+        self._done[name].append(Completed(outcomes, predecessors))
         if not self._open[name]:
-            self._possible[name] = _in_any_order(self._may_be(name), self._done.pop(name))
+            self._possible[name] = _linearize(self._may_be(name), self._done.pop(name))
         return outcome
 
     def _may_be(self, name: str) -> set[UnitState | None]:
@@ -151,11 +154,16 @@ def _with_late_writes(states: set[UnitState | None]) -> set[UnitState | None]:
     return states.union(*(one.with_late_writes() for one in states if one is not None))
 
 
-def _in_any_order(start: set[UnitState | None], commands: list[Outcomes]) -> set[UnitState | None]:
-    found: set[UnitState | None] = set()
-    for each in permutations(commands):
-        possible = start
-        for command in each:
-            possible = _with_late_writes({new for old in possible for new in command(old)})
-        found |= possible
+def _linearize(start: set[UnitState | None], commands: list[Completed]) -> set[UnitState | None]:
+    """The states after all commands, in any order that respects real time."""
+    # Orders of the same commands share one entry, because their number grows factorially.
+    states: dict[frozenset[int], set[UnitState | None]] = {frozenset(): start}
+    for _ in commands:
+        previous, states = states, defaultdict(set)
+        for applied, possible in previous.items():
+            for number, (outcomes, predecessors) in enumerate(commands):
+                if number not in applied and applied.issuperset(range(predecessors)):
+                    after = {new for old in possible for new in outcomes(old)}
+                    states[applied | {number}] |= _with_late_writes(after)
+    (found,) = states.values()
     return found
