@@ -557,10 +557,12 @@ async def data_loss(sim: FleetSim) -> None:
 
 async def _reconnect(sim: FleetSim, host: Host) -> None:
     """Reconnect a machine before its units may move, perhaps with a new daemon."""
+    returned_s = now()
     if sim.rng.random() < 0.3:
         sim.run.log(f"restart {host.name}")
         await host.kill()
-    await asyncio.sleep(sim.rng.uniform(0, sim.reconnect_s))
+    # docs/operations/backup.md counts from the store's return, and the old daemon exits slowly.
+    await asyncio.sleep(returned_s + sim.rng.uniform(0, sim.reconnect_s) - now())
     sim.heal(host)
 
 
