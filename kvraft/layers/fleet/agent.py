@@ -393,8 +393,10 @@ class Agent:
             del self._starting[name]
             raise
         del self._starting[name]
-        self.launched.add(name)
         self._bound_units.forget(name)
+        if name in self.launched and name in self.assigned:
+            self._bound_units.note_restart(self.assigned[name])
+        self.launched.add(name)
 
     async def _wait_for_exit(self, task: Task) -> None:
         """Wait until a stopped unit has exited. Until then it counts as loaded here."""

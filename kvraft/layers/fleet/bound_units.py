@@ -33,7 +33,7 @@ class BoundUnits:
         self.stopped_by: dict[str, Set[str]] = {}
         """For each stopped unit, the units whose stop stopped it; none if it exited by itself."""
         self._backend = backend
-        # This holds the time at which each bound unit was last seen to be active.
+        # This holds the time at which each bound unit was last seen to be active, or restarted.
         self._last_active_s: dict[str, float] = {}
         self._states: Mapping[str, RunState] = {}
         # These units were already stopped at the first `observe`, for a reason that is not yet
@@ -52,6 +52,12 @@ class BoundUnits:
         """Stop tracking a unit that was started again, or is to be stopped itself."""
         self.stopped_by.pop(name, None)
         self._last_active_s.pop(name, None)
+
+    def note_restart(self, unit: Unit) -> None:
+        """Count a restarted unit as active, because it may be stopped before the next sample."""
+        # A oneshot unit ends without having been active, and must not run again then.
+        if not _is_oneshot(unit):
+            self._last_active_s[unit.name] = asyncio.get_running_loop().time()
 
     async def before_stop(
         self, name: str, units: Mapping[str, Unit], launched: Collection[str]
@@ -75,7 +81,7 @@ class BoundUnits:
         states = await self._backend.states((name, *(unit.name for unit in bound)))
         self._states = {**self._states, name: states[name]._replace(active="deactivating")}
         for unit in bound:
-            is_oneshot = "oneshot" in unit.file.values("Service", "Type")
+            is_oneshot = _is_oneshot(unit)
             if not _has_stopped(states[unit.name]) or (states[name].at_rest and not is_oneshot):
                 self._add_causes(unit.name, {name})
 
@@ -144,6 +150,10 @@ class BoundUnits:
     def _is_active(self, name: str) -> bool:
         state = self._states.get(name)
         return state is not None and state.active == _ACTIVE
+
+
+def _is_oneshot(unit: Unit) -> bool:
+    return "oneshot" in unit.file.values("Service", "Type")
 
 
 def _has_stopped(state: RunState) -> bool:

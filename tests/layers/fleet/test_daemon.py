@@ -595,6 +595,31 @@ async def test_bound_unit_restarts_with_its_dependency(cluster, m1):
     await until(lambda: m1.backend.running == both)
 
 
+@pytest.mark.parametrize(
+    ("kind", "crashes_again", "starts"),
+    [("simple", True, 3), ("simple", False, 2), ("oneshot", True, 2)],
+)
+async def test_bound_unit_that_stops_before_its_restart_is_sampled(
+    cluster, m1, kind, crashes_again, starts
+):
+    """It restarts again, unless it has exited by itself or may have completed its job."""
+    await cluster.run(m1, "web.service")
+    await cluster.assign(m1, "side.service", service(f"Type={kind}\n[Unit]\nBindsTo=web.service"))
+    await until(lambda: cluster.active("side.service", m1) == "active")
+    m1.backend.crash("web.service")
+
+    def interrupt(name):
+        m1.backend.on_begin = lambda _: None
+        if crashes_again:
+            m1.backend.crash("web.service")
+        else:
+            m1.backend.lose(name)
+
+    m1.backend.on_begin = interrupt
+    await asyncio.sleep(30)
+    assert m1.backend.calls.count("start side.service") == starts
+
+
 async def test_last_unit_state_is_kept_while_backend_fails(cluster, m1):
     await cluster.assign(m1, "a.service")
     await until(lambda: cluster.active("a.service", m1) == "active")
