@@ -11,18 +11,21 @@ from kvraft.client.election import LeaderChanges
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft.client.lock_queue import QueueEntry
 from kvraft.client.refresher import Refresher
+from kvraft.errors import CallerError
 from kvraft.layers.confd import watcher
 from kvraft.layers.confd.backends.store import Store
-from kvraft.layers.confd.errors import retry_delay_s
+from kvraft.layers.confd.errors import ReloadFailed, RunError, retry_delay_s
 from kvraft.layers.confd.staged_file import ReloadMarker
+from kvraft.layers.confd.update import Updater
 from kvraft.layers.confd.watcher import after_run
 from kvraft.layers.flannel import daemon
 from kvraft.layers.flannel.leases import LostLeases
 from kvraft.layers.fleet import agent
+from kvraft.layers.fleet.engine import START_GRACE_S
 from kvraft.layers.fleet.handover import Handover
 from kvraft.layers.fleet.reconciler import previously_started
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.scheduler import LostMachines
+from kvraft.layers.fleet.scheduler import LostMachines, _Planner, starting_units
 
 
 @wraps(LostMachines, "update")
@@ -72,6 +75,21 @@ def _given_up_late(original: Function, lost: LostMachines, since_s: float) -> An
     return original(lost, since_s) + 6
 
 
+@wraps(LostMachines, "update")
+def _start_awaited(original: Function, lost: LostMachines, fleet: Any, *seen: Any) -> Any:
+    absent = original(lost, fleet, *seen)
+    if not absent:
+        lost._wait_s = START_GRACE_S if starting_units(fleet) else 0.0
+    return absent
+
+
+@wraps(_Planner, "_reason_to_leave")
+def _constrained_unit_pinned(original: Function, planner: _Planner, unit: Any, place: str) -> Any:
+    if unit.needs.conflicts and place and place not in planner._machines:
+        return ""
+    return original(planner, unit, place)
+
+
 def _routes_repaired_late() -> list[Patch]:
     return [(daemon, "REPAIR_INTERVAL_S", 10.9)]
 
@@ -89,6 +107,15 @@ async def _second_in_line_counts(original: Function, place: QueueEntry) -> Any:
 @replaces(Refresher, "_run")
 async def _lock_never_expires(refresher: Refresher) -> None:
     refresher.deadline_s = math.inf
+
+
+@wraps(Refresher, "mark_lost")
+def _missing_key_counts_as_refreshed(original: Function, refresher: Refresher, reason: str) -> None:
+    if reason == "the key has expired or was deleted":
+        refresher.deadline_s = refresher._clock() + refresher._ttl
+        refresher._next_refresh_s = refresher._clock() + refresher._interval_s
+    else:
+        original(refresher, reason)
 
 
 @replaces(_ClaimedKey, "_preempted_ttl_s")
@@ -123,6 +150,26 @@ def _local_read(store: Store, key: str) -> Any:
 
 def _failed_run_retried_late() -> list[Patch]:
     return [(watcher, "retry_delay_s", lambda error: retry_delay_s(error) and 5.0)]
+
+
+@wraps(watcher, "after_change")
+def _run_postponed(original: Function, progress: Any, change: Any, now_s: float, _: float) -> Any:
+    postponed = original(progress._replace(due_s=None), change, now_s, 3.0)
+    return progress if postponed.due_s is None else postponed
+
+
+@wraps(Updater, "_check")
+def _check_retried_like_reload(original: Function, updater: Updater, change: Any) -> None:
+    try:
+        original(updater, change)
+    except CallerError as error:
+        raise RunError(str(error), change.resource.reload_retry_s or retry_delay_s(error)) from None
+
+
+@wraps(watcher, "retry_delay_s")
+def _reload_retried_late(original: Function, error: Any) -> Any:
+    delay_s = original(error)
+    return 2 * delay_s if delay_s and isinstance(error, ReloadFailed) else delay_s
 
 
 @replaces(ReloadMarker, "is_set")
@@ -178,6 +225,18 @@ MUTANTS: Final = (
         LayerRuns("fleet", "after one fault .* runs nowhere"),
     ),
     define(
+        "a start delays a failover",
+        "A machine that fails while a unit is starting keeps its units for the start timeout.",
+        _start_awaited,
+        LayerRuns("fleet", "after one fault .* runs nowhere", seeds=240),
+    ),
+    define(
+        "a unit with conflicts is pinned",
+        "A unit with `Conflicts` stays on its dead machine, although another one is eligible.",
+        _constrained_unit_pinned,
+        LayerRuns("fleet", "after one fault .* runs nowhere", seeds=240),
+    ),
+    define(
         "a route is restored late",
         "A route that other software has deleted stays missing for almost 11 s.",
         _routes_repaired_late,
@@ -201,6 +260,12 @@ MUTANTS: Final = (
         "A holder that cannot refresh its key keeps the lock after its TTL.",
         _lock_never_expires,
         LayerRuns("locks", "acquired what .* still hold"),
+    ),
+    define(
+        "a missing key counts as refreshed",
+        "A holder keeps its lock although a refresh finds that the store has lost its key.",
+        _missing_key_counts_as_refreshed,
+        LayerRuns("locks", "hold after their refreshes"),
     ),
     define(
         "a preempted holder is forgotten",
@@ -237,6 +302,24 @@ MUTANTS: Final = (
         "A file that failed to render stays outdated for more than 5 s.",
         _failed_run_retried_late,
         LayerRuns("confd", "the file contains|last reloaded with"),
+    ),
+    define(
+        "each change postpones the run",
+        "confd waits until no key has changed for 3 s, so frequent changes keep a file outdated.",
+        _run_postponed,
+        LayerRuns("confd", "the file contains"),
+    ),
+    define(
+        "a failed check waits for reload_retry",
+        "A file whose check failed stays outdated for `reload_retry`, although no reload failed.",
+        _check_retried_like_reload,
+        LayerRuns("confd", "the file contains", seeds=80),
+    ),
+    define(
+        "a failed reload is retried late",
+        "A failed reload is retried after twice `reload_retry`.",
+        _reload_retried_late,
+        LayerRuns("confd", "last reloaded with", seeds=80),
     ),
     define(
         "a failed run is forgotten",

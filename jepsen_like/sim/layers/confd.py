@@ -1,7 +1,9 @@
 """confd under faults: keys change, the store fails or loses data, commands fail, confd is killed.
 
 Readers must always find a complete file, never an older one than before, although local reads are
-stale. 5 s after each fault, the file must match the keys, and its service must have been reloaded.
+stale. Each change must reach the file and its service within 5 s of the change or the last fault.
+The time of commands does not count, and a failed reload gives the service `reload_retry` more.
+
 A restart or a lost connection changes nothing: a file is never replaced with the same content, and
 each replacement causes at most one reload that succeeds. Only `reload_retry` repeats a reload that
 has started.
@@ -12,9 +14,11 @@ The updater is blocking code, so virtual time advances whenever it calls into th
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import tempfile
 import threading
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -44,10 +48,12 @@ BETWEEN_S: Final = 2.0
 READ_S: Final = 0.01
 READ_TIMEOUT_S: Final = 1.0  # timeout of a read
 LONGEST_S: Final = 20.0  # outage
-# A check or reload command takes at most this long.
-COMMAND_S: Final = 0.3
-RETRY_S: Final = 2.0  # `reload_retry` of the resource
-# The file must match its keys within this time after each fault or change.
+# Each run picks one of these limits for its check and reload commands.
+COMMANDS_S: Final = (0.3, 0.3, 0.3, 2.0, 8.0)
+# A reload waits up to this long for other commands to start.
+START_S: Final = 0.3
+RETRIES_S: Final = (0.5, 2.0, 10.0, 30.0)  # `reload_retry` of the resource
+# This is the limit in docs/guarantees.md.
 CURRENT_S: Final = 5.0
 
 
@@ -67,12 +73,17 @@ class ConfdSim:
         self._lost_changes = 0
         self._backups = [(1, dict(self.values))]
         self.faulty = True
-        self.retries = run.rng.random() < 0.5  # whether the resource has `reload_retry`
+        self.retry_s = run.rng.choice(RETRIES_S) if run.rng.random() < 0.5 else None
+        self._command_s = run.rng.choice(COMMANDS_S)
         self._run = run
         self._dest = dest
         self._outage_until_s = 0.0
         self._outages = 0
-        self._disturbed_s = now()  # time of the last fault or change
+        # Deadlines use this clock, which stops during commands and outages.
+        self._counted_s = 0.0
+        self._fault_s = 0.0  # the last fault, by that clock
+        self._changes_s = [0.0]  # each change up to `index`, by that clock
+        self._has_reload_failed = False
         # Reads go through confd's own backend, whose client is this object.
         self._store = Store(["simulated"], cast(Any, None), plain=False)
         self._store._client_thread = cast(Any, SimpleNamespace(blocking=self))
@@ -83,7 +94,7 @@ class ConfdSim:
         self._needs_reload = False
         self._indexes = defaultdict(list, {text_of(self.values): [1]})
         self._events = self._plan()
-        self._end_s = self._events[-1][0] + CURRENT_S
+        run.log(f"commands take up to {self._command_s} s, reload_retry is {self.retry_s}")
 
     def _plan(self) -> list[tuple[float, Callable[[], None]]]:
         rng, time_s = self._run.rng, now()
@@ -100,6 +111,7 @@ class ConfdSim:
         rng = self._run.rng
         key = f"/app/k{rng.randrange(KEYS)}"
         self.index += 1
+        self._changes_s.append(self._counted_s)
         if key in self.values and key != "/app/k0" and rng.random() < 0.3:
             del self.values[key]
         else:
@@ -112,6 +124,7 @@ class ConfdSim:
         del self._backups[self._run.rng.randint(1, len(self._backups)) :]
         index, values = self._backups[-1]
         self.index += 1
+        self._changes_s.append(self._counted_s)
         self._lost_changes, self.values = self.index - index, dict(values)
         self._indexes[text_of(values)].append(self.index)
         self._run.log(f"the store returns to index {index}")
@@ -136,31 +149,34 @@ class ConfdSim:
         for _ in range(self._run.rng.randrange(3)):
             self._change()
 
-    def pass_time(self, seconds: float) -> None:
+    def pass_time(self, seconds: float, *, is_command: bool = False) -> None:
         """Advance time and run due events. Raises Killed, or Closed at the end of the run."""
         end_s = now() + seconds
         while self._events and self._events[0][0] <= end_s:
             time_s, happen = self._events.pop(0)
-            self._set_clock(time_s)
+            self._set_clock(time_s, is_command)
             self.check_file()
-            self._disturbed_s = now()
+            if happen != self._change:
+                self._fault_s = self._counted_s
             happen()
-        self._set_clock(end_s)
+        self._set_clock(end_s, is_command)
         self.check_file()
-        if now() >= self._end_s:
+        if not self._events and self._due_index(self._reload_limit_s) == self.index:
             raise Closed
 
-    def _set_clock(self, time_s: float) -> None:
+    def _set_clock(self, time_s: float, is_command: bool) -> None:
+        if not is_command:
+            self._counted_s += max(0.0, time_s - max(now(), self._outage_until_s))
         loop = cast(VirtualLoop, asyncio.get_running_loop())
         loop.now_s = max(loop.now_s, time_s)
 
     def check_file(self) -> None:
         """Read the file, as an application may at any time."""
-        if now() >= max(self._disturbed_s, self._outage_until_s) + CURRENT_S:
-            self._check_current()
         if not self._dest.exists():
+            self._check_current("")
             return
         inode, text = self._dest.stat().st_ino, self._dest.read_text()
+        self._check_current(text)
         if (inode, text) != self._file:
             if text == self._file[1]:
                 self.problems.append(f"the file was replaced with the same content: {text!r}")
@@ -172,15 +188,22 @@ class ConfdSim:
         else:
             self.problems.append(f"the file is older than before: {text!r}")
 
-    def _check_current(self) -> None:
-        wanted = text_of(self.values)
-        text = self._dest.read_text() if self._dest.exists() else ""
-        if text != wanted:
-            self.problems.append(f"at {now():.1f} the file contains {text!r}, not {wanted!r}")
-        elif self._reloaded_with != wanted:
-            self.problems.append(
-                f"at {now():.1f} the service was last reloaded with {self._reloaded_with!r}"
-            )
+    @property
+    def _reload_limit_s(self) -> float:
+        return CURRENT_S + ((self.retry_s or 0.0) if self._has_reload_failed else 0.0)
+
+    def _due_index(self, limit_s: float) -> int:
+        """The latest change whose deadline has passed; 0 if a fault has postponed all deadlines."""
+        since_s = self._counted_s - limit_s
+        return bisect_right(self._changes_s, since_s) if self._fault_s <= since_s else 0
+
+    def _check_current(self, file: str) -> None:
+        for what, text, limit_s in (
+            ("the file contains", file, CURRENT_S),
+            ("the service was last reloaded with", self._reloaded_with, self._reload_limit_s),
+        ):
+            if max(self._indexes.get(text, [0])) < (due := self._due_index(limit_s)):
+                self.problems.append(f"at {now():.1f} {what} {text!r}, which lacks change {due}")
 
     # --- the store, as a `Backend` --------------------------------------------------------------
 
@@ -189,7 +212,7 @@ class ConfdSim:
         self.pass_time(READ_S)
         if now() < self._outage_until_s or (self.faulty and self._run.rng.random() < 0.1):
             self.pass_time(READ_TIMEOUT_S)
-            self._disturbed_s = now()
+            self._fault_s = self._counted_s
             raise ReadFailed("no answer")
         listing = self._store.read(wanted)
         return listing._replace(digests=_digests(listing.values))
@@ -213,7 +236,7 @@ class ConfdSim:
 
         def changed(wait_s: float | None) -> Change | None:
             nonlocal seen, lost, outages
-            end_s = self._end_s if wait_s is None else now() + wait_s
+            end_s = math.inf if wait_s is None else now() + wait_s
             while now() < self._outage_until_s or (self.index <= seen and outages == self._outages):
                 if now() >= end_s:
                     return None
@@ -237,19 +260,24 @@ class ConfdSim:
     def reload(
         self, text: str, dest: str, timeout_s: float | None, on_start: Callable[[], object] | None
     ) -> None:
-        self.pass_time(self._run.rng.uniform(0, COMMAND_S))  # other commands are starting
+        self.pass_time(self._run.rng.uniform(0, START_S))
         if not self._needs_reload:
             self.problems.append(f"a needless reload at {now():.1f}")
         if on_start:
             on_start()
         if self.faulty and self._run.rng.random() < 0.1:
             self._run.log("the reload cannot be started")
-            self._disturbed_s = now()
+            self._fault_s, self._has_reload_failed = self._counted_s, True
             raise CommandNotStarted("out of processes")
-        if not self.retries:
+        if not self.retry_s:
             # Without `reload_retry`, a reload that has started counts even if it fails.
             self._record_reload()
-        self._command("reload")
+        try:
+            self._command("reload")
+        except CommandError:
+            self._has_reload_failed = True
+            raise
+        self._has_reload_failed = False
         self._record_reload()
 
     def _record_reload(self) -> None:
@@ -259,10 +287,10 @@ class ConfdSim:
 
     def _command(self, what: str) -> None:
         self.calls.append(f"{what} {now():.3f}")
-        self.pass_time(self._run.rng.uniform(0, COMMAND_S))
+        self.pass_time(self._run.rng.uniform(0, self._command_s), is_command=True)
         if self.faulty and self._run.rng.random() < 0.1:
             self._run.log(f"the {what} fails")
-            self._disturbed_s = now()
+            self._fault_s = self._counted_s
             raise CommandError("exit status 1")
 
 
@@ -296,7 +324,7 @@ async def execute(run: LayerRun) -> list[str]:
         resource = Resource(
             "a.toml", str(template), str(directory / "out"), "/", ("/app",),
             check_cmd="check", reload_cmd="reload",
-            reload_retry_s=RETRY_S if sim.retries else None,
+            reload_retry_s=sim.retry_s,
         )  # fmt: skip
         while not _run_program(sim, resource):
             sim.change_during_absence()

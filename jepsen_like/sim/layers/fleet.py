@@ -2,10 +2,11 @@
 
 The seed picks one of five scenarios. `anything`: an operator sends commands while machines crash,
 are cut off or leave, and the store loses requests, stalls or is unreachable. `the_store_alone`:
-only the store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet.
-`restarts`: one daemon restarts, and its machine must run the same as one whose daemon does not.
-`data_loss`: the store returns to an earlier or empty state. In all five, a unit never starts on one
-machine before it has stopped on another, unless one of them was unreachable.
+only the store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits a fleet that is
+idle or is just starting a new unit. `restarts`: one daemon restarts, and its machine must
+run the same as one whose daemon does not. `data_loss`: the store returns to an earlier or empty
+state. In all five, a unit never starts on one machine before it has stopped on another, unless one
+of them was unreachable.
 
 The names of the scenario and fault functions are part of a run's log and fingerprint.
 """
@@ -31,7 +32,8 @@ from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.records import KeyLayout, decode_job_hash
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
-from kvraft.layers.fleet.unit_file import parse
+from kvraft.layers.fleet.scheduler import plan
+from kvraft.layers.fleet.unit_file import UnitFile, parse
 from kvraft.testing.fakekeys import LATE_S, FakeKeys, Fault
 from kvraft.testing.virtual import now
 
@@ -61,6 +63,7 @@ class FleetSim:
         self.reconnect_s = self.ttl_s / 2 - RETRY_S
         self.hosts = [self._host(number) for number in range(rng.randint(3, 5))]
         self.names = [f"u{number}.service" for number in range(rng.randint(5, 12))]
+        self.unpaired = ""  # the unit that the next one with `Conflicts` names
         self.duplicates: list[str] = []
         self.has_started_unit = False
         self._healed_s = dict.fromkeys((host.name for host in self.hosts), 0.0)
@@ -352,6 +355,8 @@ async def the_store_alone(sim: FleetSim) -> None:
 
 FAULTS: Final = 2
 LOST_REQUESTS: Final = 3  # in a row: more is an outage
+# A fault follows a start within one of these times, so it can hit each step of that start.
+AFTER_START_S: Final = (0.0, 0.1, 0.5, 2.0)
 
 
 async def one_fault_at_a_time(sim: FleetSim) -> None:
@@ -360,6 +365,11 @@ async def one_fault_at_a_time(sim: FleetSim) -> None:
     for _ in range(FAULTS):
         host = sim.rng.choice(sim.hosts)
         fault = sim.rng.choice((_killed, _off, _cut, _stopped, _crashed, _request_lost))
+        if sim.rng.random() < 0.6:
+            # docs/guarantees.md excludes a sidekick whose server crashes while it is starting.
+            target = await _start_another(sim, may_be_sidekick=fault is not _crashed)
+            if target and sim.rng.random() < 0.6:
+                host = target
         sim.run.log(f"one fault: {host.name} {fault.__name__}")
         stop_s = host.backend.slow_s if fault is _stopped else {}
         began_s = now()
@@ -395,7 +405,7 @@ async def _crashed(_: FleetSim, host: Host) -> None:
 
 async def _request_lost(sim: FleetSim, _: Host) -> None:
     """Fail one request, and perhaps the next ones."""
-    first = len(sim.store.calls) + sim.rng.randrange(50)
+    first = len(sim.store.calls) + sim.rng.randrange(sim.rng.choice((5, 50)))
     count = sim.rng.randint(1, LOST_REQUESTS)
     faults = sim.run.request_faults(1, count + 1)
     sim.store.faults = {first + number: fault for number, fault in faults.items()}
@@ -409,15 +419,46 @@ def _runs_somewhere(sim: FleetSim, name: str) -> bool:
 
 
 async def _settled(sim: FleetSim) -> None:
-    """Launch units that can run on any machine, and wait until they do."""
-    for number, name in enumerate(sim.names):
-        file = unit(sim.rng.choice(("", "", "Avoid=u*", "Global=true")))
-        if number and sim.rng.random() < 0.25:
-            leader = sim.names[0]
-            file = unit(f"MachineOf={leader}\n[Unit]\nBindsTo={leader}")
-        await sim.commands.submit(name, file, DesiredState.LAUNCHED)
+    """Launch units, and wait until they run."""
+    for name in sim.names:
+        await sim.commands.submit(name, _movable_unit(sim, name), DesiredState.LAUNCHED)
     await sim.converge()
     sim.run.is_empty = not sim.has_started_unit
+
+
+async def _start_another(sim: FleetSim, *, may_be_sidekick: bool) -> Host | None:
+    """Start a new unit, and return its machine before or just after it runs; None if global."""
+    rng, name = sim.rng, f"u{len(sim.names)}.service"
+    sim.names.append(name)
+    file = _movable_unit(sim, name, may_be_sidekick=may_be_sidekick)
+    if rng.random() < 0.3:
+        await sim.commands.submit(name, file, DesiredState.LOADED)
+        await asyncio.sleep(SETTLE_S)
+    # The previous fault may still fail a request.
+    while await sim.commands.submit(name, file, DesiredState.LAUNCHED) != DONE:
+        pass
+    sim.run.log(f"{name} is started")
+    await asyncio.sleep(rng.uniform(0, rng.choice(AFTER_START_S)))
+    fleet = sim.registry_state()
+    planned = {task.unit: task.machine for task in plan(fleet)}
+    target = planned.get(name, fleet.units[name].target)
+    return next((host for host in sim.hosts if host.name == target), None)
+
+
+def _movable_unit(sim: FleetSim, name: str, *, may_be_sidekick: bool = True) -> UnitFile:
+    """A unit for which a machine is eligible after the loss of any one, wherever the others run."""
+    leader = sim.names[0]
+    if name != leader and may_be_sidekick and sim.rng.random() < 0.25:
+        return unit(f"MachineOf={leader}\n[Unit]\nBindsTo={leader}")
+    options = ["", "Avoid=u*", "Global=true", "MachineMetadata=role=web"]
+    if name != leader:
+        # At least two machines remain, so a unit may conflict with one unconstrained unit.
+        options += ["Conflicts"] * 2
+    option = sim.rng.choice(options)
+    if option == "Conflicts":
+        rival, sim.unpaired = sim.unpaired, "" if sim.unpaired else name
+        option = f"Conflicts={rival}" if rival else ""
+    return unit(option)
 
 
 # --- restarts -------------------------------------------------------------------------------------
