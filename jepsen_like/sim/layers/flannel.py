@@ -24,7 +24,7 @@ from jepsen_like.sim.layers.fakes import FakeKernel, Link, RestorableKeys, cut_l
 from jepsen_like.sim.layers.run import RECOVERED_S, LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings
-from kvraft.layers.flannel.daemon import LOST_LEASE_HOLD_S, Daemon
+from kvraft.layers.flannel.daemon import Daemon
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import key_name, read_listing
@@ -43,8 +43,10 @@ REPAIRED_S: Final = 10.0  # until a removed route is back
 COMPLETE_S: Final = 75.0
 # A lease gets this TTL so that it expires during a fault.
 SHORT_S: Final = 20
-# The guarantee allows a lease to stay lost for 10 s. The rest of that time is for failed requests.
-RECONNECT_S: Final = 2.0
+# After an outage, the hosts reconnect within one of these times.
+RECONNECTS_S: Final = (2.0, 10.0, 30.0)
+# docs/guarantees.md allows the removal of a route once its lease has stayed lost for this long.
+LOST_S: Final = 10.0
 
 
 class Host:
@@ -95,6 +97,10 @@ class Host:
         """The host's subnet, as containers have it; "" before the first one."""
         known = read_subnet_file(str(self._file))
         return "" if known is None else str(known.subnet)
+
+    @property
+    def lease_key(self) -> str:
+        return f"{PREFIX}/subnets/{key_name(IPv4Network(self.subnet))}"
 
     def reachable(self) -> set[str]:
         """The hosts and subnets that this host has a working route to."""
@@ -168,16 +174,23 @@ class FlannelSim:
         """Keep a daemon stopped until its lease has expired; other hosts then drop its subnet."""
         self.run.log(f"{host.address}: the daemon is stopped for longer than its lease lasts")
         await host.kill()
-        subnet = host.subnet
-        del self._known[subnet]
-        self._dropped.add(subnet)
+        self._drop(host)
         with suppress(ClientError):  # the lease survives
-            await self.store.refresh(f"{PREFIX}/subnets/{key_name(IPv4Network(subnet))}", SHORT_S)
-        await asyncio.sleep(SHORT_S + 2 * LOST_LEASE_HOLD_S)
+            await self.store.refresh(host.lease_key, SHORT_S)
+        await asyncio.sleep(SHORT_S + 2 * LOST_S)
         host.start()
-        await wait_until_valid(COMPLETE_S, self.unleased)
+        await self._readmit([host], COMPLETE_S)
+
+    def _drop(self, host: Host) -> None:
+        """Allow the other hosts to remove their routes to this one."""
+        del self._known[host.subnet]
+        self._dropped.add(host.subnet)
+
+    async def _readmit(self, hosts: list[Host], limit_s: float) -> None:
+        """Wait until all leases are back, and then the routes to these dropped hosts."""
+        await wait_until_valid(limit_s, self.unleased)
         await wait_until_valid(REPAIRED_S, self.incomplete)
-        self._known[subnet] = host.address
+        self._known.update((host.subnet, host.address) for host in hosts)
 
     async def remove_routes(self, host: Host) -> None:
         """Remove entries as other software would, and check that they return in time."""
@@ -199,12 +212,13 @@ class FlannelSim:
             self.problems.append(f"{host.address} has not restored {missing} at {now():.1f}")
         self._repairing = None
 
-    async def outage(self, seconds: float, hosts: list[Host]) -> None:
-        """Cut some hosts off from the store for a while."""
+    async def outage(self, seconds: float, hosts: list[Host], spread_s: float = 0) -> None:
+        """Cut some hosts off from the store for a while; by default, `spread_s` is random."""
         self.run.log(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
-        await cut_links(self.run, [host.link for host in hosts], seconds, RECONNECT_S)
+        spread_s = spread_s or self.run.rng.choice(RECONNECTS_S)
+        await cut_links(self.run, [host.link for host in hosts], seconds, spread_s)
 
-    async def lose_leases(self) -> None:
+    async def lose_leases(self, spread_s: float = 0) -> None:
         """End all or some leases while no host can renew them."""
         keys = self.store.keys(f"{PREFIX}/subnets")
         keys = self.run.rng.choice((keys, self.run.rng.sample(keys, len(keys) // 2)))
@@ -212,8 +226,16 @@ class FlannelSim:
         for key in keys:
             with suppress(ClientError):  # that lease survives
                 await self.store.refresh(key, SHORT_S)
-        await self.outage(SHORT_S * 2, self.hosts)
-        await wait_until_valid(LOST_LEASE_HOLD_S, self.unleased)
+        outage = asyncio.create_task(self.outage(SHORT_S * 2, self.hosts, spread_s))
+        # Only a host that reconnects late has an excuse for a lease that stays lost.
+        await asyncio.sleep(SHORT_S * 2 + min(RECONNECTS_S))
+        late = [host for host in self.hosts if host.link.cut]
+        await asyncio.sleep(LOST_S - min(RECONNECTS_S))
+        late = [host for host in late if host.lease_key not in self.store.keys(PREFIX)]
+        for host in late:
+            self._drop(host)
+        await outage
+        await self._readmit(late, LOST_S)
 
     async def lose_data(self) -> None:
         """Return the store to an earlier or empty state, perhaps while a daemon restarts."""

@@ -4,11 +4,15 @@ They take turns, give up and preempt each other. Meanwhile they are killed and c
 store loses requests, stalls or is unreachable. There are never two holders, each holder has a
 greater fencing index than the one before, and a dead holder's key expires with its TTL. An observer
 of the election reports no leader twice.
+
+In some runs, the store then loses data. Two holders may now overlap, but only until the next
+refresh of one of them.
 """
 
 from __future__ import annotations
 
 import asyncio
+from itertools import combinations
 from typing import Final
 
 from jepsen_like.base import Violation
@@ -18,7 +22,7 @@ from kvraft.client.claim import Claim, outranks_none
 from kvraft.client.election import Election
 from kvraft.client.errors import ClientError
 from kvraft.client.lock import Lock
-from kvraft.testing.fakekeys import LATE_S
+from kvraft.testing.fakekeys import LATE_S, FakeKeys
 from kvraft.testing.virtual import now
 
 KINDS: Final = ("lock", "claim", "claim", "election")
@@ -26,6 +30,10 @@ CONTENDERS: Final = 3
 TTLS_S: Final = (2, 5, 5, 10)
 TTL_S: Final = max(TTLS_S)
 EVENTS: Final = 15
+DATA_LOSS_SHARE: Final = 0.5  # of the runs
+DATA_LOSSES: Final = 3
+# This is well below the shortest interval between two refreshes.
+SAMPLE_S: Final = 0.1
 BETWEEN_S: Final = 4.0
 WORK_S: Final = 3.0  # longest usual holding time
 # Occasionally a holder works for up to this long, which exceeds the TTL.
@@ -62,6 +70,11 @@ class Contender:
     def holds(self) -> bool:
         """Whether it considers itself the holder, or is in the critical section."""
         return self.recipe.held or self.inside
+
+    @property
+    def refreshed_s(self) -> float:
+        """When the holder sent its last successful refresh."""
+        return now() + self.recipe.remaining_s() - self.ttl_s
 
     async def _work(self) -> None:
         run = self._sim.run
@@ -109,6 +122,8 @@ class LocksSim:
         self.kind = run.rng.choice(KINDS)
         self.has_ranks = run.rng.random() < 0.7
         self.observer = Link(self.store)
+        self.backups = [FakeKeys()]
+        self.has_lost_data = False
         self.problems: list[str] = []
         self.taken_s = now()
         self._fence = 0
@@ -120,10 +135,12 @@ class LocksSim:
     def taken(self, contender: Contender) -> None:
         fence = contender.recipe.fencing_index
         self.run.log(f"{contender.name} begins with fence {fence}")
-        if others := [one.name for one in self.contenders if one is not contender and one.holds]:
-            self.problems.append(f"{contender.name} acquired what {others} still hold")
-        if fence <= self._fence:
-            self.problems.append(f"{contender.name} has fence {fence} after {self._fence}")
+        # "After a loss of data" in docs/guarantees.md: tokens can repeat, and holders can overlap.
+        if not self.has_lost_data:
+            if others := [one.name for one in self.contenders if one != contender and one.holds]:
+                self.problems.append(f"{contender.name} acquired what {others} still hold")
+            if fence <= self._fence:
+                self.problems.append(f"{contender.name} has fence {fence} after {self._fence}")
         self._fence, self.taken_s = fence, now()
         self._check_ttl(contender)
 
@@ -142,7 +159,7 @@ class LocksSim:
         last = 0
         async for leader in Election(self.observer, "boss", clock=now).observe():
             if leader is not None:
-                if leader.fencing_index <= last:
+                if leader.fencing_index <= last and not self.has_lost_data:
                     self.problems.append(f"{leader} was announced after the leader {last}")
                 last = leader.fencing_index
 
@@ -159,25 +176,54 @@ class LocksSim:
     async def outage(self, links: list[Link], seconds: float) -> None:
         """Cut some contenders off from the store for a while."""
         self.run.log(f"{len(links)} programs are cut off for {seconds:.1f} s")
-        await cut_links(self.run, links, seconds, min(TTLS_S))
+        await cut_links(self.run, links, seconds, self.run.rng.choice(TTLS_S))
 
-
-async def execute(run: LayerRun) -> list[str]:
-    sim, rng = LocksSim(run), run.rng
-    observing = asyncio.create_task(sim.observe())
-    for _ in range(EVENTS):
+    async def inject(self) -> None:
+        """Inject one random fault, after a pause."""
+        run, rng = self.run, self.run.rng
         await run.pause(BETWEEN_S)
-        links = [contender.link for contender in sim.contenders]
+        self.backups.append(self.store.backup())
+        links = [contender.link for contender in self.contenders]
         fault = rng.choice(("kill", "kill", "cut", "cut", "away", "stall"))
         seconds = rng.uniform(0, 1.5 * TTL_S)
         if fault == "kill":
-            await sim.kill(rng.randrange(len(sim.contenders)))
+            await self.kill(rng.randrange(len(self.contenders)))
         elif fault == "cut":
-            await sim.outage(rng.sample(links, rng.randint(1, 2)), seconds)
+            await self.outage(rng.sample(links, rng.randint(1, 2)), seconds)
         elif fault == "away":
-            await sim.outage([*links, sim.observer], seconds)
+            await self.outage([*links, self.observer], seconds)
         else:
-            await sim.store.stall(run, seconds)
+            await self.store.stall(run, seconds)
+
+    async def lose_data(self) -> None:
+        """Return the store to an empty, an old or a recent state, while the contenders run."""
+        run, recent = self.run, self.store.backup()
+        await run.pause(BETWEEN_S)
+        self.has_lost_data = True
+        self.store.lose_data(run, run.rng.choice((run.rng.choice(self.backups), recent)))
+
+    async def check_overlaps(self) -> None:
+        """No two holders may both refresh their keys while they overlap."""
+        began_s: dict[tuple[Contender, Contender], float] = {}
+        while not self.problems:
+            holders = [one for one in self.contenders if one.recipe.held]
+            began_s = {pair: began_s.get(pair, now()) for pair in combinations(holders, 2)}
+            for (one, other), since_s in began_s.items():
+                if min(one.refreshed_s, other.refreshed_s) > since_s:
+                    self.problems.append(f"{one.name} and {other.name} hold after their refreshes")
+            await asyncio.sleep(SAMPLE_S)
+
+
+async def execute(run: LayerRun) -> list[str]:
+    sim = LocksSim(run)
+    checkers = [asyncio.create_task(sim.observe())]
+    for _ in range(EVENTS):
+        await sim.inject()
+    if run.rng.random() < DATA_LOSS_SHARE:
+        checkers.append(asyncio.create_task(sim.check_overlaps()))
+        for _ in range(DATA_LOSSES):
+            await sim.lose_data()
+            await sim.inject()
     sim.store.faults = {}
     run.is_empty = sim.taken_s <= BEGIN_S
     run.log("all are well")
@@ -189,7 +235,8 @@ async def execute(run: LayerRun) -> list[str]:
     await wait_until_valid(OVERTIME_S + LONGEST_TTL_S + FREE_S, idle)
     await asyncio.gather(*(contender.end() for contender in sim.contenders))
     await asyncio.sleep(LONGEST_TTL_S + LATE_S)
-    observing.cancel()
+    for checker in checkers:
+        checker.cancel()
     if left := sim.store.keys():
         sim.problems.append(f"no contender remains, but the keys {left} do")
     if sim.problems:

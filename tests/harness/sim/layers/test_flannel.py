@@ -33,7 +33,7 @@ async def test_lost_lease_is_reacquired_soon_after_a_failed_attempt(
 ) -> None:
     first = len(sim.store.calls) + len(sim.hosts)
     sim.store.faults = dict.fromkeys(range(first, first + 6), Fault.REFUSED)
-    await sim.lose_leases()
+    await sim.lose_leases(spread_s=2)
     await asyncio.sleep(2 * LOST_LEASE_HOLD_S)
     assert not sim.problems
 
