@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from jepsen_like.check.history import Moment
     from jepsen_like.check.model import Model
 
-# The manual's limits. A slow heartbeat raises the second one to its interval.
+# The manual's limits. The first needs an election, and a slow heartbeat raises the second.
 EARLY_NS: Final = SECOND_NS // 4
 SWEEP_NS: Final = SECOND_NS // 2
 # By the manual, a TTL drifts with the leader's monotonic clock. No crystal is nearly this bad.
@@ -34,7 +34,7 @@ def drift_ns(ttl_ns: int) -> int:
 
 
 def late_limit_ns(heartbeat_ns: int) -> int:
-    return max(SWEEP_NS, heartbeat_ns)
+    return max(SWEEP_NS, heartbeat_ns * 3 // 2)
 
 
 def check_ttls(
@@ -72,14 +72,15 @@ def check_ttls(
                 continue
             operation, ttl_ns, written = found
             lived_ns = applied.at_ns - operation.invoked_ns
-            early_ns = ttl_ns - lived_ns - drift_ns(ttl_ns) - EARLY_NS
+            # An election may also happen between appending the expiry and committing it.
+            has_one_leader = written.entry.term == applied.entry.term == applied.term
+            early_ns = ttl_ns - lived_ns - drift_ns(ttl_ns) - (0 if has_one_leader else EARLY_NS)
             if early_ns > 0 and early_ns > excused_ns(operation.invoked_ns, applied.at_ns):
                 raise Violation(
                     f"expired after {lived_ns / SECOND_NS:.3f} s: {operation.describe()}"
                 )
-            healthy = 0 <= healthy_ns <= operation.invoked_ns
-            # An election may also happen between appending the expiry and committing it.
-            if healthy and written.entry.term == applied.entry.term == applied.term:
+            # "TTLs and clocks" in docs/operations/failures.md: faults delay an expiry.
+            if has_one_leader and 0 <= healthy_ns <= operation.invoked_ns:
                 overdue_ns = applied.at_ns - written.at_ns - ttl_ns
                 if overdue_ns > drift_ns(ttl_ns) + late_limit_ns(heartbeat_ns):
                     raise Violation(

@@ -14,7 +14,7 @@ from kvraft.core.replica.log_time import LogTime
 from kvraft.core.store.store import Store
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from kvraft.core.raft.entry import Entry
 
@@ -47,11 +47,20 @@ def _ignores_stamps(time: LogTime, entries: Sequence[Entry], term: int) -> None:
     """Only heartbeats count as reports."""
 
 
-@wraps(LogTime, "lead")
-def _gains_at_election(original: Function, time: LogTime, term: int) -> Any:
-    if time._term not in (0, term):
-        time._log_ns += 400_000_000
-    return original(time, term)
+def _shifts_at_election(shift_ns: int) -> Callable[[], list[Patch]]:
+    @wraps(LogTime, "lead")
+    def lead(original: Function, time: LogTime, term: int) -> Any:
+        if time._term not in (0, term):
+            time._log_ns += shift_ns
+        return original(time, term)
+
+    return lead
+
+
+@wraps(Appender, "_due_stamp")
+def _reuses_stamp(original: Function, appender: Appender, wall_ns: int, timed: bool) -> Any:
+    age_ns = appender._replica.clock.monotonic_ns() - appender._log_time_stamped_ns
+    return original(appender, wall_ns, timed) if age_ns > 200_000_000 else None
 
 
 @wraps(Appender, "__init__")
@@ -106,12 +115,22 @@ MUTANTS: Final = (
     ),
     define(
         "election gains time", "Each election advances log time by 0.4 s.",
-        _gains_at_election,
+        _shifts_at_election(400_000_000),
         _after("a step forward", "a failover", r"a key expires 0\.\d s early"),
         SimRuns(
             CALM._replace(safety_ms=8000, clients=4, faults=("kill leader",), refusals=True),
             "expired after",
         ),
+    ),
+    define(
+        "election loses time", "Each election sets log time back by 4 s.",
+        _shifts_at_election(-4_000_000_000),
+        _after("a step forward", "a failover", "a key does not expire"),
+    ),
+    define(
+        "TTL from a recent stamp", "A TTL counts from a stamp that is up to 0.2 s old.",
+        _reuses_stamp,
+        SimRuns(CALM._replace(safety_ms=4000, clients=4), "expired after"),
     ),
     define(
         "sweep a tick late", "A due key waits for the first tick after the sweep interval.",

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Function, OneTest, SimRuns, define, replaces, wraps
+from jepsen_like.mutants.mutant import Function, OneTest, Patch, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.v3 import CALM, V3
 from kvraft.core.mvcc.authorization import Rights
 from kvraft.core.mvcc.lease_forecast import LeaseForecast
 from kvraft.core.mvcc.leases import Lease, Leases
+from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.replica import membership
 from kvraft.core.replica.lessor import Lessor
 from kvraft.core.replica.lookahead import RenewalLookahead
@@ -25,6 +27,14 @@ TESTS: Final = "tests/core/replica/test_renewals.py::"
 @wraps(Replica, "submit_v3")
 def _unstamped(original: Function, *arguments: Any, timed: bool) -> None:
     original(*arguments, timed=False)
+
+
+def _shifts_expiry(shift_ns: int) -> Callable[[], list[Patch]]:
+    @wraps(MvccStore, "expiry_commands")
+    def expiry_commands(original: Function, store: MvccStore, log_ns: int) -> Any:
+        return original(store, log_ns - shift_ns)
+
+    return expiry_commands
 
 
 @wraps(Leases, "leader_changed")
@@ -105,6 +115,18 @@ MUTANTS: Final = (
         "A lease's TTL counts from the last stamp of time before its grant or renewal.",
         _unstamped,
         SimRuns(CALM._replace(think_ms=400, safety_ms=30_000), "expired early"),
+    ),
+    define(
+        "v3 lease slightly early",
+        "A lease expires 50 ms early.",
+        _shifts_expiry(-50_000_000),
+        SimRuns(CALM._replace(tick_ms=20, drift=False), "expired early"),
+    ),
+    define(
+        "v3 lease slightly late",
+        "A lease expires 0.6 s late.",
+        _shifts_expiry(600_000_000),
+        SimRuns(CALM, r"a lease expired 0\.\d+ s late"),
     ),
     define(
         "v3 elections keep leases alive",

@@ -15,8 +15,8 @@ from jepsen_like.mutants.mutant import (
     scenario,
     wraps,
 )
-from jepsen_like.mutants.situations import cut
-from jepsen_like.sim.config import SimConfig
+from jepsen_like.mutants.situations import at, cut
+from jepsen_like.sim.config import MIXED_FAULTS, SimConfig
 from jepsen_like.sim.progress import IDLE_CLOCK_BEHIND, IDLE_CLOCK_CHANGE, IDLE_HUNG_DISK
 from jepsen_like.sim.slow_elections import LEADER_KILLED
 from kvraft.core.raft import disk_lag, election, replication
@@ -126,6 +126,10 @@ def _campaigns_late(original: Function, core: RaftCore, *arguments: Any, **optio
     core.election.timeout = 12 * core.settings.election_ticks
 
 
+def _commit_needs_all() -> list[Patch]:
+    return [(replication, "reached_by_majority", min)]
+
+
 @replaces(Staleness, "_on_barrier")
 def _failed_barrier_counts(staleness: Staleness, began_tick: int, _: object) -> None:
     staleness._current_tick = began_tick
@@ -137,6 +141,18 @@ MUTANTS: Final = (
         "A member that has started waits 12 election timeouts before it campaigns.",
         _campaigns_late,
         _during("", "acknowledge no write within 10 election timeouts"),
+        SimRuns(
+            SimConfig(safety_ms=500, clients=2),
+            "beside a damaged disk",
+            script=(at(100, "read error", member=3, chance=0),),
+        ),
+    ),
+    define(
+        "commit needs all voters",
+        "A leader commits an entry only once every voter has it.",
+        _commit_needs_all,
+        _during(MIXED_FAULTS, "acknowledge no write .* with the faults"),
+        SimRuns(SimConfig(safety_ms=3000, clients=2, change_every_ms=400), "in a bare majority"),
     ),
     define(
         "failed barrier counts as current",

@@ -7,6 +7,7 @@ the faults end, and the progress phase again and again while a minority stays fa
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -46,7 +47,8 @@ def expect_writes(
     world, config = cluster.world, cluster.config
     budget_ns = AVAILABLE_TIMEOUTS * config.election_ns
     deadline_ns = max(world.now_ns, since_ns) + budget_ns
-    last_deadline_ns = deadline_ns + MAX_CATCH_UP_NS
+    # This is the time for which each member has waited for a catch-up.
+    excused_ns: Counter[Member] = Counter()
     # These members have acknowledged a write, or need not.
     done: set[int] = set()
     acknowledged = False
@@ -66,9 +68,9 @@ def expect_writes(
         waiting = [one for one in staying if not (acknowledged and one.number in done)]
         if not waiting:
             break
-        if world.now_ns >= deadline_ns:
+        if late := [one.number for one in waiting if world.now_ns >= deadline_ns + excused_ns[one]]:
             raise Violation(
-                f"members {[one.number for one in waiting]} acknowledge no write within "
+                f"members {late} acknowledge no write within "
                 f"{AVAILABLE_TIMEOUTS} election timeouts, {situation}"
             )
         for member in waiting:
@@ -76,12 +78,15 @@ def expect_writes(
                 write = partial(member.replica.propose, WRITE, partial(on_outcome, member.number))
                 member.deliver(member.incarnation, write)
         # Assumption "healthy" in docs/guarantees.md: a member that lags far must first catch up.
-        if leader is not None and any(_is_catching_up(leader, one) for one in waiting):
-            deadline_ns = min(deadline_ns + config.tick_ns, last_deadline_ns)
+        if lagging := [one for one in waiting if leader and _is_catching_up(leader, one)]:
+            is_needed = not cluster.has_quorum([one for one in staying if one not in lagging])
+            for member in waiting if is_needed else lagging:
+                excused_ns[member] = min(excused_ns[member] + config.tick_ns, MAX_CATCH_UP_NS)
             # Assumption "catches up" in docs/guarantees.md: the writes are slower than the disks.
-            if last_deadline_ns - deadline_ns < MAX_CATCH_UP_NS // 2:
+            if max(excused_ns.values()) > MAX_CATCH_UP_NS // 2:
                 cluster.config = config._replace(think_ms=SLOW_THINK_MS)
-        world.run_until(min(world.now_ns + config.tick_ns, deadline_ns))
+        next_deadline_ns = deadline_ns + min(excused_ns[one] for one in waiting)
+        world.run_until(min(world.now_ns + config.tick_ns, next_deadline_ns))
     cluster.config = config
 
 

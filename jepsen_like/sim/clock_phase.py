@@ -62,13 +62,13 @@ class ClockCheck:
         if is_patient:
             world.run_until(world.now_ns + 3 * config.tick_ns)  # until all have applied the write
             self._check_expiration(began_ns + TTL_NS)
-        self._replace_leader(config.clock_event)
-        outage_ns = world.now_ns - written_ns
+        is_failover = self._replace_leader(config.clock_event)
+        outage_ns = world.now_ns - written_ns + (0 if is_failover else IDLE_STAMP_NS)
         self._wait_for_clocks()
         if self._has_key():
             self._check_expiration(self._end_ns())
 
-        late_ns = outage_ns + IDLE_STAMP_NS + late_limit_ns(config.tick_ns) + drift_ns(TTL_NS)
+        late_ns = outage_ns + late_limit_ns(config.tick_ns) + drift_ns(TTL_NS)
         budget_ns = written_ns + TTL_NS + late_ns - world.now_ns
         self._expect("a key does not expire", budget_ns, lambda: not self._has_key())
         early_ns = began_ns + TTL_NS - world.now_ns
@@ -100,16 +100,19 @@ class ClockCheck:
             for member in members:
                 member.clock.wall_offset_ns += STEP_NS if fault == "a step forward" else -STEP_NS
 
-    def _replace_leader(self, event: str) -> None:
+    def _replace_leader(self, event: str) -> bool:
+        """Return whether a majority has kept running."""
         cluster, leader = self._cluster, self._leader()
         voters = leader.replica.core.membership.voters
         can_spare = sum(one.number in voters for one in cluster.running()) > majority(len(voters))
+        is_failover = event == "a failover" and can_spare
         if event == "a restore":
-            self._wait_for_clocks()  # a backup has only the offsets that were published
+            # A backup has only the published offsets, for which the manual allows `FOLLOW_TICKS`.
+            self._wait_for_clocks()
             listed = leader.replica.members.keys() & cluster.members.keys()
             cluster.clocks.backed_up([cluster.members[number] for number in listed])
             Replacements(cluster).restore()
-        elif event == "a failover" and can_spare:
+        elif is_failover:
             leader.kill()
             self._leader()
             leader.start()
@@ -118,6 +121,7 @@ class ClockCheck:
                 member.kill()
                 member.start()
         self._leader()
+        return is_failover
 
     def _write(self) -> None:
         """Write the key; a leader that was suspended may have been deposed meanwhile."""

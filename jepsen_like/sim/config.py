@@ -244,6 +244,10 @@ V2_QUOTAS_BYTES = (8000, 40_000)
 SMALL_LOG_SHARE = 0.4
 
 
+# In this share of the runs, the heartbeat interval exceeds the usual lateness of an expiry.
+SLOW_HEARTBEAT_SHARE = 0.04
+
+
 # This share of the v3 runs begins without faults, which could keep v3 from starting at all.
 CALM_START_SHARE = 0.75
 
@@ -264,6 +268,17 @@ def draw_config(rng: random.Random) -> SimConfig:
     if rng.random() < OBSERVER_SHARE:
         config = _with_observers(rng, config)
     return config
+
+
+def with_slow_heartbeat(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Set `--heartbeat-interval 1000` and its shortest election timeout, in some runs."""
+    if rng.random() >= SLOW_HEARTBEAT_SHARE:
+        return config
+    # Without the calm start, most runs would end before their first election.
+    return config._replace(
+        tick_ms=1000, election_ticks=5, request_timeout_ms=15_000, think_ms=150, calm_ms=10_000,
+        safety_ms=10_000 + config.safety_ms,
+    )  # fmt: skip
 
 
 def with_refusals(rng: random.Random, config: SimConfig) -> SimConfig:
@@ -369,7 +384,7 @@ def with_v3(rng: random.Random, config: SimConfig) -> SimConfig:
 
 def with_calm_start(rng: random.Random, config: SimConfig) -> SimConfig:
     """Delay the faults until the first election is over, in most runs."""
-    if rng.random() >= CALM_START_SHARE:
+    if rng.random() >= CALM_START_SHARE or config.calm_ms:
         return config
     calm_ms = 2 * config.election_ticks * config.tick_ms
     return config._replace(calm_ms=calm_ms, safety_ms=calm_ms + config.safety_ms)

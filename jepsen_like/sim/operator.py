@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 
 MAX_MEMBERS = 7
 UNKNOWN_ID = 0xDEAD
-# After losing a machine, the operator waits this many election timeouts, so that every leader has
-# detected the loss.
+# Assumption "a minority" in docs/guarantees.md: a removal must not leave half of the voters lost.
+# After a loss, the strict checks need this many election timeouts to ensure that.
 CAREFUL_TIMEOUTS = 3
 # In a run with v3 clients, this share of the changes uses the v3 API.
 V3_SHARE = 0.7
@@ -78,7 +78,7 @@ class Operator:
         self._never: set[int] = set()
         # Each of these members has a removal that was or may still be applied.
         self._leaving: list[int] = []
-        # After a machine is lost, no change is requested until this time.
+        # After a machine is lost, no removal is requested until this time.
         self._careful_until_ns = 0
 
         executor.add_handlers(
@@ -104,7 +104,7 @@ class Operator:
         self._schedule()
         self._start_orphans()
         running = [one for one in self._cluster.running() if one.replica.readiness.accepting()]
-        if not running or not self._members() or self._world.now_ns < self._careful_until_ns:
+        if not running or not self._members():
             return
         member = rng.choice(running)
         # Sometimes take snapshots while the change is in progress.
@@ -132,6 +132,8 @@ class Operator:
     # --- drawing changes ----------------------------------------------------------------
 
     def _request(self, member: Member, change: MemberChange) -> None:
+        if change.kind is ChangeKind.REMOVE and self._world.now_ns < self._careful_until_ns:
+            return
         details: dict[str, Any] = {"ask": member.number}
         if change.member_id:
             details["member"] = change.member_id
@@ -299,7 +301,7 @@ class Operator:
                 self._request_start(number)
 
     def _lose_machine(self) -> None:
-        """Destroy one voter or damage its disk, at any moment of the changes.
+        """Destroy one voter, or wipe or damage its disk, at any moment of the changes.
 
         Assumption "a minority" in docs/guarantees.md: such members must remain a minority, even if
         all requested removals are applied. Only the strict checks ensure that for later removals.
@@ -315,10 +317,13 @@ class Operator:
             intact = known - damaged - set(self._leaving)
             if known & damaged and len(intact) <= len(known & damaged):
                 return
-        if rng.random() < 0.5:
-            self._executor.act("lose machine", {"member": victim})
+        chooser, draw = FaultChooser(cluster, self._executor.act, rng), rng.random()
+        if draw < 0.4:
+            chooser.act("lose machine", member=victim)
+        elif draw < 0.6:
+            chooser.act("wipe disk", member=victim, ms=chooser.down_ms())
         else:
-            draw_damage(FaultChooser(cluster, self._executor.act, rng), victim)
+            draw_damage(chooser, victim)
         self._careful_until_ns = self._world.now_ns + CAREFUL_TIMEOUTS * cluster.config.election_ns
 
     def _lose(self, *, member: int) -> None:

@@ -68,8 +68,7 @@ LASTING_FAULTS: Final = (
 DELAY_TIMEOUTS: Final = (0.2, 0.45, 0.8)
 
 TTL_S: Final = 1
-# An election may delay an expiry by one TTL plus one second.
-EXPIRY_NS: Final = (2 * TTL_S + 1) * SECOND_NS
+TTL_NS: Final = TTL_S * SECOND_NS
 # Converging can take long, because observers try their sources in turn, with pauses.
 SETTLE_NS: Final = 60 * SECOND_NS
 TTL_KEY: Final = b"/progress/ttl"
@@ -84,7 +83,7 @@ IDLE_TTL_S: Final = 40
 IDLE_S: Final = (15, 22)
 # No member publishes the smaller step, so only an idle cluster's timestamps record it.
 IDLE_STEPS_NS: Final = (3 * SECOND_NS // 4, 10 * SECOND_NS)
-# The manual allows an idle cluster this long between two timestamps.
+# By docs/operations/failures.md, this much time before a full outage may not count either.
 IDLE_STAMP_NS: Final = 5 * SECOND_NS
 
 
@@ -184,9 +183,12 @@ class ProgressCheck:
         )
         if at_leader:
             term = self._term()
+        # By docs/v3.md, the election may delay the first lease by one TTL plus one second.
+        late_ns = TTL_NS + SECOND_NS if at_leader else late_limit_ns(config.tick_ns)
         while world.now_ns < ends_ns:
-            self._expect_expiry()
+            self._expect_expiry(late_ns)
             self._start_ttls(config.election_ns)
+            late_ns = late_limit_ns(config.tick_ns)
         self._check_term(term)
 
     def _choose_minority(self, size: int) -> list[Member]:
@@ -317,13 +319,12 @@ class ProgressCheck:
         else:
             outage_ns = self._restart_when_idle(fault)
             stamped_ns = world.now_ns - outage_ns - SECOND_NS
+            outage_ns += IDLE_STAMP_NS
 
         def expired() -> bool:
             return not any(member.replica.store.has_ttls() for member in self._healthy)
 
-        late_ns = (
-            IDLE_STAMP_NS + outage_ns + late_limit_ns(cluster.config.tick_ns) + drift_ns(ttl_ns)
-        )
+        late_ns = outage_ns + late_limit_ns(cluster.config.tick_ns) + drift_ns(ttl_ns)
         self._expect("a key does not expire", due_ns + late_ns - world.now_ns, expired)
         early_ns = began_ns + ttl_ns - world.now_ns
         # The idle stamps have recorded all earlier changes of the clocks.
@@ -394,12 +395,16 @@ class ProgressCheck:
 
     # --- checks -------------------------------------------------------------------------
 
-    def _expect_expiry(self) -> None:
-        def expired() -> bool:
-            stores = [member.replica.store for member in self._healthy]
-            return not any(one.has_ttls() or (one.v3 and one.v3.leases.by_id) for one in stores)
+    def _expect_expiry(self, late_ns: int) -> None:
+        def expired(member: Member) -> bool:
+            store = member.replica.store
+            return not (store.has_ttls() or (store.v3 and store.v3.leases.by_id))
 
-        self._expect("a key or lease does not expire", EXPIRY_NS, expired)
+        failure, budget_ns = "a key or lease does not expire", TTL_NS + drift_ns(TTL_NS) + late_ns
+        self._expect(failure, budget_ns, lambda: expired(self._leader()))
+        # The followers learn the commit index with the next heartbeat at the latest.
+        budget_ns = 2 * self._cluster.config.tick_ns
+        self._expect(failure, budget_ns, lambda: all(map(expired, self._healthy)))
 
     def _check_queues(self, member: Member) -> None:
         """A member may hold its own proposals, and one window from each leader."""

@@ -8,12 +8,13 @@ that history, and all members and observers must agree on the rest.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from msgpack import packb
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
+from jepsen_like.check.ttls import drift_ns
 from jepsen_like.check.v3_checkers import operations
 from jepsen_like.check.v3_history import ALL_KEYS, V3History
 from jepsen_like.check.v3_model import Revisions
@@ -44,10 +45,20 @@ if TYPE_CHECKING:
 EMPTY_BYTES, RECORD_BYTES, LEASE_BYTES = 4096, 256, 512  # what counts towards the quota
 # A longer pause between two commits counts as an outage.
 MAX_STEP_NS: Final = 100 * MILLISECOND_NS
-# An expiry may wait behind a backlog for this long, not counting outages.
+# The manual lets faults delay an expiry by their own duration. They can also leave a backlog, which
+# may take this long, not counting outages.
 LATE_NS: Final = 2 * SECOND_NS
 # etcd 3.5 reports this hash for a store without records.
 EMPTY_HASH: Final = 1_084_519_789
+
+
+class _Renewal(NamedTuple):
+    """The last grant or renewal of a lease."""
+
+    term: int
+    led_ns: int
+    at_ns: int
+    ttl_ns: int
 
 
 class V3Audit:
@@ -64,7 +75,9 @@ class V3Audit:
         self._compacted = 0
         self._record_bytes = 0
         self._alarms: list[AlarmMember] = []
-        self._renewals: dict[int, tuple[int, int]] = {}  # by lease: the term, and `_led_ns`
+        self._renewals: dict[int, _Renewal] = {}  # by lease
+        # These leases have expired in the term of their last renewal, at this time.
+        self._expiries: list[tuple[_Renewal, int]] = []
         self._open_renewals: dict[object, tuple[int, int]] = {}  # the lease, and the timeout
         # This is the total time during which leaders have been committing.
         self._led_ns = 0
@@ -112,7 +125,11 @@ class V3Audit:
 
     def _note_renewal(self, lease_id: int) -> None:
         if lease_id in self._renewals and self._last is not None:
-            self._renewals[lease_id] = self._last.entry.term, self._led_ns
+            self._renewals[lease_id] = self._renewed_now(self._renewals[lease_id].ttl_ns)
+
+    def _renewed_now(self, ttl_ns: int) -> _Renewal:
+        assert self._last is not None
+        return _Renewal(self._last.entry.term, self._led_ns, self._world.now_ns, ttl_ns)
 
     def check_hash(self, number: int, compacted: int, revision: int, value: int) -> None:
         records, rows, expected = self._retained(compacted, revision), snapshot.SECTION_ROWS, 0
@@ -176,9 +193,10 @@ class V3Audit:
     def _check_leases(self, applied: Applied, command: Command, store: MvccStore) -> None:
         """A lease expires while leaders commit, however often they change.
 
-        Elections may add one TTL and a second. The leader stamps the time at doubling intervals, so
-        half of a short term may not count. A leader that commits, but cannot apply because its own
-        disk stalls, does not know which leases are due.
+        By docs/v3.md, elections may add one TTL and a second, and frequent ones may double the sum:
+        the leader stamps the time at doubling intervals, so half of a short term may not count.
+        A leader that commits, but cannot apply because its own disk stalls, does not know which
+        leases are due.
         """
         for key, (lease_id, timeout_ns) in list(self._open_renewals.items()):
             self._note_renewal(lease_id)
@@ -193,16 +211,30 @@ class V3Audit:
         leases = store.leases.by_id
         if command.expire is not None and len(leases) < len(self._renewals):
             self._world.faults["v3 lease expired"] += 1
-        self._renewals = {id_: self._renewals.get(id_, (term, self._led_ns)) for id_ in leases}
-        for id_, (renewed_term, since_ns) in self._renewals.items():
-            ttl_s, age_ns = leases[id_].ttl_s, self._led_ns - since_ns
-            if age_ns > (ttl_s if term == renewed_term else 4 * ttl_s + 2) * SECOND_NS + LATE_NS:
+            expired = [one for id_, one in self._renewals.items() if id_ not in leases]
+            self._expiries += [(one, applied.at_ns) for one in expired if one.term == applied.term]
+        self._renewals = {
+            id_: self._renewals.get(id_) or self._renewed_now(lease.ttl_s * SECOND_NS)
+            for id_, lease in leases.items()
+        }
+        for id_, renewal in self._renewals.items():
+            limit_ns, age_ns = renewal.ttl_ns, self._led_ns - renewal.led_ns
+            if term > renewal.term:
+                limit_ns += renewal.ttl_ns + SECOND_NS
+            if term > renewal.term + 1:
+                limit_ns *= 2
+            if age_ns > limit_ns + LATE_NS:
                 raise Violation(
-                    f"lease {id_} of {ttl_s} s does not expire: leaders of the terms "
-                    f"{renewed_term} to {term} have committed for {age_ns / SECOND_NS:.1f} s"
+                    f"lease {id_} of {leases[id_].ttl_s} s does not expire: leaders of the terms "
+                    f"{renewal.term} to {term} have committed for {age_ns / SECOND_NS:.1f} s"
                 )
 
-    def check_expired(self) -> None:
+    def check_expired(self, healthy_ns: int, late_ns: int) -> None:
+        """All leases have expired. Those from `healthy_ns` on were at most `late_ns` late."""
+        for renewal, at_ns in self._expiries:
+            overdue_ns = at_ns - renewal.at_ns - renewal.ttl_ns
+            if 0 <= healthy_ns <= renewal.at_ns and overdue_ns > drift_ns(renewal.ttl_ns) + late_ns:
+                raise Violation(f"a lease expired {overdue_ns / SECOND_NS:.3f} s late: {renewal}")
         if self._renewals:
             raise Violation(f"leases {[*self._renewals]} do not expire in a healthy cluster")
 

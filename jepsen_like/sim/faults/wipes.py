@@ -8,8 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim.disk import MODES
-from jepsen_like.sim.recovery import is_blank, may_start_alone
+from jepsen_like.sim.faults.disks import may_lose_data
+from jepsen_like.sim.recovery import may_start_alone
+from kvraft.core.raft.emptied import is_blank
 
 if TYPE_CHECKING:
     from jepsen_like.sim.faults.chooser import FaultChooser
@@ -24,10 +27,9 @@ def _draw_wipe_in_outage(chooser: FaultChooser) -> None:
     numbers, minority = chooser.numbers(), (len(cluster.members) - 1) // 2
     if not minority or cluster.leader() is None or len(cluster.running()) < len(numbers):
         return
-    # The victims are a fixed minority, because an earlier draw's wipe may still be to come.
-    victim = numbers[(cluster.world.seed + rng.randrange(minority)) % len(numbers)]
-    others = [number for number in numbers if number != victim]
-    if not may_start_alone(cluster.members[victim]):
+    victim = rng.choice([one for one in cluster.running() if may_lose_data(one)])
+    others = [number for number in numbers if number != victim.number]
+    if not may_start_alone(victim):
         return
     lagging = rng.sample(others, minority)
     timeout_ms = cluster.config.election_ticks * cluster.config.tick_ms
@@ -38,13 +40,14 @@ def _draw_wipe_in_outage(chooser: FaultChooser) -> None:
         if number not in lagging:
             down_ms = rng.choice((20, timeout_ms, 3 * timeout_ms, 3 * timeout_ms))
             chooser.later(outage_ms, "kill", member=number, ms=down_ms)
-    chooser.later(outage_ms, "wipe disk", member=victim, ms=rng.choice((1, 1, 1, 1, 50)))
+    victim.wipe_due_ns = max(victim.wipe_due_ns, cluster.world.now_ns + outage_ms * MILLISECOND_NS)
+    chooser.later(outage_ms, "wipe disk", member=victim.number, ms=rng.choice((1, 1, 1, 1, 50)))
 
 
 def _draw_crash_in_bootstrap(chooser: FaultChooser) -> None:
     """A new member cannot write what its first leader sends, and then loses its power."""
     cluster, rng = chooser.cluster, chooser.rng
-    blank = [one for one in cluster.running() if is_blank(one) and not one.emptied]
+    blank = [one for one in cluster.running() if is_blank(one.replica.core) and not one.emptied]
     if not blank or any(one.slow_disk_ns for one in cluster.members.values()):
         return
     number = rng.choice(blank).number

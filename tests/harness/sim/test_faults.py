@@ -16,6 +16,7 @@ from jepsen_like.sim.config import (
     SimConfig,
 )
 from jepsen_like.sim.faults import ACTIONS, DRAWS
+from jepsen_like.sim.faults.disks import may_lose_data
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
@@ -156,6 +157,22 @@ def test_wiped_member_is_rejected_and_can_be_replaced() -> None:
     advance(run, 6)
     assert run.world.faults["membership changed: add"] == 1
     end(run)
+
+
+def test_another_member_may_lose_its_data_only_after_the_refill() -> None:
+    run, leader = started(QUIET._replace(clients=1), seconds=3)
+    victim, other = followers(run, leader)
+    act(run, "partition", **isolation(run, victim))
+    act(run, "wipe disk", member=victim.number, ms=1)
+    advance(run, 0.5)
+    assert victim.up
+    assert not may_lose_data(other)
+    # Only a new leader refills it, because this one remembers what it had acknowledged.
+    leader.kill()
+    leader.start()
+    run.cluster.network.heal()
+    assert run.world.wait(5 * SECOND_NS, lambda: may_lose_data(other))
+    assert victim.replica.applied_index == len(run.cluster.agreed.entries)
 
 
 def test_leader_hands_over_on_request() -> None:
