@@ -40,7 +40,8 @@ def _draw_wipe_in_outage(chooser: FaultChooser) -> None:
         if number not in lagging:
             down_ms = rng.choice((20, timeout_ms, 3 * timeout_ms, 3 * timeout_ms))
             chooser.later(outage_ms, "kill", member=number, ms=down_ms)
-    victim.wipe_due_ns = max(victim.wipe_due_ns, cluster.world.now_ns + outage_ms * MILLISECOND_NS)
+    wipe_ns = cluster.world.now_ns + outage_ms * MILLISECOND_NS
+    victim.at_risk_until_ns = max(victim.at_risk_until_ns, wipe_ns)
     chooser.later(outage_ms, "wipe disk", member=victim.number, ms=rng.choice((1, 1, 1, 1, 50)))
 
 
