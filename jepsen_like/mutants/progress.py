@@ -126,8 +126,9 @@ def _campaigns_late(original: Function, core: RaftCore, *arguments: Any, **optio
     core.election.timeout = 12 * core.settings.election_ticks
 
 
-def _commit_needs_all() -> list[Patch]:
-    return [(replication, "reached_by_majority", min)]
+@replaces(replication, "reached_by_majority")
+def _commit_needs_all(values: list[int]) -> int:
+    return min(values)
 
 
 @replaces(Staleness, "_on_barrier")
