@@ -68,6 +68,14 @@ def test_a_run_is_empty_only_without_a_write_after_the_calm_start() -> None:
         assert (result.failure, result.empty) == ("", empty)
 
 
+def test_only_an_empty_run_is_extended() -> None:
+    for safety_ms, final_ms in ((900, 1800), (4000, 4000)):
+        run = Run(1, SimConfig(clients=1, safety_ms=safety_ms))
+        run.may_extend = True
+        run.safety()
+        assert run.world.now_ns == run.config.safety_ms * 10**6 == final_ms * 10**6
+
+
 def test_v3_may_wait_for_an_absent_member_if_a_snapshot_follows_a_removal() -> None:
     script = [
         at(100, "lose machine", member=4),
