@@ -86,4 +86,4 @@ def test_the_version_is_the_newest_in_the_changelog():
     changelog = (Path(__file__).parents[2] / "CHANGELOG.md").read_text()
     numbers = re.findall(r"^## (\S+)", changelog, re.MULTILINE)
     assert numbers[0] == import_module("kvraft").__version__
-    assert numbers[-15:] == [f"0.{minor}.0" for minor in range(15, 0, -1)]
+    assert numbers[-16:] == [f"0.{minor}.0" for minor in range(16, 0, -1)]
