@@ -265,6 +265,27 @@ async def test_keys_do_not_expire_until_the_quorum_is_restored() -> None:
         await until_holds(cluster, "m3", "/a", None)
 
 
+@pytest.mark.ci
+async def test_advance_counts_once_if_a_paused_member_wins_the_election() -> None:
+    async with running() as (cluster, client):
+        await client.set("/short", "1", ttl=60)
+        await client.set("/long", "1", ttl=7200)
+        await cluster.advance(0)
+        leader = await cluster.wait_leader()
+        followers = others(cluster, leader)
+        for name in followers:
+            await cluster.pause(name)
+        # The followers have unread heartbeats by the time that their leader steps down.
+        await until(lambda: cluster.status(leader).state != "leader")
+        await cluster.kill(leader)
+        await cluster.advance(3600)
+        await cluster.resume()
+        await cluster.advance(0)
+        with pytest.raises(KeyNotFound):
+            await client.get("/short", quorum=True)
+        assert 3000 < (await client.get("/long", quorum=True)).node.ttl <= 3601
+
+
 async def test_advance_expires_more_keys_than_one_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvraft.core.store.store.EXPIRE_BATCH", 10)
     async with running() as (cluster, client):
