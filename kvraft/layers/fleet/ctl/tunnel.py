@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 CHUNK_BYTES: Final = 64 << 10
 # How long to wait for a response to start after EOF on stdin. fleetd may take seconds to respond.
 RESPONSE_TIMEOUT_S: Final = 10.0
+# Cancelling a forwarding is a request to a local process, which takes longer only if that hangs.
+CANCEL_TIMEOUT_S: Final = 5.0
 STDIN: Final = 0
 STDOUT: Final = 1
 
@@ -59,6 +61,7 @@ class Tunnel:
     def __init__(self, settings: ssh.SshOptions, endpoint: str, *, tcp: bool = False) -> None:
         self._directory = "" if tcp else tempfile.mkdtemp(prefix="fleetctl-", dir=temporary_root())
         self.address = _free_port() if tcp else f"{self._directory}/fleet.sock"
+        self._settings, self._endpoint = settings, endpoint
         pipe = subprocess.PIPE
         try:
             command = ssh.forward(settings, self.address, endpoint)
@@ -81,6 +84,13 @@ class Tunnel:
         # Do not wait for ssh to exit by itself, because the network may be down.
         self._ssh.terminate()
         self._ssh.communicate()
+        # A socket becomes unreachable with its directory, but a port would stay open.
+        if not self._directory:
+            cancel = ssh.cancel_forward(self._settings, self.address, self._endpoint)
+            with suppress(OSError, subprocess.TimeoutExpired):
+                subprocess.run(
+                    cancel, input=b"", capture_output=True, timeout=CANCEL_TIMEOUT_S, check=False
+                )
         self._remove_directory()
 
     def _remove_directory(self) -> None:

@@ -157,6 +157,21 @@ def test_tunnel_forwards_tcp_port(fake_ssh, capfd):
 
 
 @pytest.mark.ci
+def test_tunnel_removes_its_port_from_a_shared_connection(fake_ssh, tmp_path, capfd):
+    fake_ssh.write_text(
+        '#!/bin/sh\necho "$@" >>~/calls\n'
+        'case "$*" in *cancel*) echo "No ControlPath" >&2; exit 255; esac\necho\nexec cat\n'
+    )
+    tunnel = Tunnel(SshOptions(tunnel="gate"), "10.0.0.1:2379", tcp=True)
+    tunnel.close()
+    opened, cancelled = (tmp_path / "calls").read_text().splitlines()
+    assert cancelled.endswith(f" -O cancel -L {tunnel.address}:10.0.0.1:2379 -- gate")
+    # A shared connection must stay usable, because it may save the user a login.
+    assert "Control" not in opened
+    assert capfd.readouterr() == ("", "")
+
+
+@pytest.mark.ci
 def test_fleetctl_connects_through_tunnel(fake_ssh, tmp_path):
     reply = http_response(200, {"machines": [{"id": "0682a8f2"}]})
     path = f"{tmp_path}/fleet.sock"

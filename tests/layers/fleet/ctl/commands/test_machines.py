@@ -172,6 +172,14 @@ def test_ssh_connects_to_given_machine_or_unit(tools, fleet, capfd, words, lines
     assert remote_command(printed) == lines
 
 
+@pytest.mark.parametrize("flags", [[], ["-t"], ["--tty"]])
+def test_ssh_requests_a_terminal_only_with_the_flag(tools, fleet, capfd, flags):
+    assert run(fleet, "ssh", *flags, "far@1", "ls", "-t").code == 0
+    printed = capfd.readouterr().out
+    assert ("-t" in printed.partition(" -- ")[0].split()) == bool(flags)
+    assert remote_command(printed) == ["10.0.0.2", "ls", "-t"]
+
+
 @pytest.mark.parametrize(
     ("words", "output"),
     [
