@@ -115,12 +115,13 @@ jobs:
         with:
           name: release
           path: dist/*
-      # PyPI would reject the Linux archives as invalid source archives.
+      # PyPI would reject the Linux archives as invalid source archives. It gets no compiled wheel
+      # either, because pip would prefer that to the plain build, which is the default.
       - uses: actions/upload-artifact@v7
         with:
           name: pypi
           path: |
-            dist/*.whl
+            dist/*-none-any.whl
             dist/*.tar.gz
             !dist/*-linux-*.tar.gz
 

@@ -171,7 +171,7 @@ def test_artifacts_of_one_run_have_different_names() -> None:
 
 @pytest.mark.ci
 @pytest.mark.linux
-def test_a_release_has_each_file_once_and_pypi_gets_only_python_packages(tmp_path: Path) -> None:
+def test_a_release_has_each_file_once_and_pypi_gets_only_the_plain_build(tmp_path: Path) -> None:
     built = {
         "ubuntu-24.04": built_on("x86_64", "amd64"),
         "ubuntu-24.04-arm": built_on("aarch64", "arm64"),
@@ -196,7 +196,7 @@ def test_a_release_has_each_file_once_and_pypi_gets_only_python_packages(tmp_pat
     artifacts = {upload["name"]: set(selected(upload["path"], files)) for upload in uploads}
     github, pypi = (artifacts[jobs[job]["steps"][0]["with"]["name"]] for job in ("github", "pypi"))
     assert github == set(files)
-    assert pypi == {"kvraft-1.0.tar.gz", *(name for name in files if name.endswith(".whl"))}
+    assert pypi == {"kvraft-1.0.tar.gz", "kvraft-1.0-py3-none-any.whl"}
 
 
 def test_the_package_description_has_no_relative_link_or_image(
