@@ -162,7 +162,7 @@ def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -
     key = "/v2/keys/greeting"
     last = cluster.url([*cluster.members, *cluster.observers][-1])
     examples = [
-        ("set", f"curl {urls[0]}{key} -XPUT -d value=hello"),
+        ("set", f"curl {urls[0]}{key} -XPUT --data-urlencode value=hello"),
         ("get", f"kvraftctl --endpoints {urls[1 % count]} get /greeting"),
         ("watch", f"curl -N '{last}{key}?wait=true&stream=true'"),
     ]

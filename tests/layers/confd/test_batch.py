@@ -133,6 +133,17 @@ def test_key_does_not_overwrite_unmanaged_file(tmp_path):
     assert files(tmp_path) == {"a.conf": "mine", "b.conf": "b 2"}
 
 
+def test_pruned_file_is_logged_as_removed(tmp_path, caplog):
+    update(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})
+    caplog.clear()
+    with caplog.at_level("INFO"):
+        update(sites(tmp_path), {"/sites/b/port": "3"})
+    assert sorted(line for line in caplog.messages if "has been" in line) == [
+        f"Target config {tmp_path}/out/a.conf has been removed",
+        f"Target config {tmp_path}/out/b.conf has been updated",
+    ]
+
+
 def test_files_are_removed_only_with_prune(tmp_path):
     update(sites(tmp_path, prune=False), {"/sites/a/port": "1", "/sites/b/port": "2"})
     update(sites(tmp_path, prune=False), {"/sites/b/port": "2"})

@@ -135,6 +135,7 @@ def test_observer_is_listed_and_serves_requests() -> None:
         found = re.search(r"^  o1  (\S+) +observer ", running.text, re.MULTILINE)
         assert found is not None
         observer = found[1]
+        assert f"curl {member}/v2/keys/greeting -XPUT --data-urlencode value=" in running.text
         assert f"curl -N '{observer}/v2/keys/greeting" in running.text
         call(observer, "PUT", "/v2/keys/a", {"value": "1"})
         assert call(observer, "GET", "/v2/keys/a").body["node"]["value"] == "1"
