@@ -145,6 +145,30 @@ async def test_new_cluster_reports_no_emptied_member(trio, caplog):
     assert "without its data" not in caplog.text
 
 
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_in_memory_node_that_returns_empty_completes_a_quorum(trio):
+    async def start(name):
+        node = kvraft.Node(name=name, peer_url=trio.peer_urls[name], initial_cluster=trio.peer_urls)
+        trio.running.push_async_callback(node.kill)
+        await node.start()
+        return node
+
+    a, b, c = [await start(name) for name in "abc"]
+    await until(lambda: len(c.running_member.replica.core.started) == 3)
+    await write(c, "/before")
+    for node in a, b, c:
+        await node.kill()
+    # Only the same object keeps its data.
+    b = await start("b")
+    await c.start()
+    core = c.running_member.replica.core
+    await until(lambda: core.leader or core.emptied_voters())
+    assert not core.emptied_voters()
+    await write(b, "/after")
+    assert (await b.get("/before")).value == "value"
+
+
 def test_proposed_id_is_not_used_once_a_peer_has_removed_it():
     members = [MemberInfo(number, name, (), ()) for number, name in enumerate("abc", 1)]
     cluster_id = ids.cluster_id(member.id for member in members)
