@@ -101,6 +101,21 @@ def preempting(keys: FakeKeys | Link) -> Claim:
     return Claim(keys, KEY, "b", ttl=TTL, outranks=lambda holder: holder == "a", clock=now)
 
 
+async def preempting_after(past: str, keys: FakeKeys, link: Link) -> Claim:
+    """A claim that does not hold its key now. What it did earlier must make no difference."""
+    claim = preempting(link)
+    if past != "unused":
+        await claim.acquire()
+        if past == "lost":
+            await keys.delete(KEY)
+            await claim.lost.wait()
+        await claim.release()
+    return claim
+
+
+each_past = pytest.mark.parametrize("past", ["unused", "released", "lost"])
+
+
 async def unreachable_holder(keys: FakeKeys) -> Claim:
     """A holder with a longer TTL, which cannot notice that it is preempted."""
     link = Link(keys)
@@ -109,15 +124,20 @@ async def unreachable_holder(keys: FakeKeys) -> Claim:
     return holder
 
 
+@each_past
 @pytest.mark.parametrize("dies", [False, True])
 @pytest.mark.parametrize("timeout_s", [0.035, 1, 2 * TTL])
-async def test_abandoned_preemption_admits_no_second_holder(timeout_s: float, dies: bool) -> None:
+async def test_abandoned_preemption_admits_no_second_holder(
+    timeout_s: float, dies: bool, past: str
+) -> None:
     keys = FakeKeys()
-    holder, link, began_s = await unreachable_holder(keys), Link(keys), now()
+    link = Link(keys)
+    claim = await preempting_after(past, keys, link)
+    holder, began_s = await unreachable_holder(keys), now()
     waiting = asyncio.create_task(claim_on(keys, "c").acquire())
     asyncio.get_running_loop().call_later(timeout_s, setattr, link, "cut", dies)
     with pytest.raises(LockTimeout):
-        await preempting(link).acquire(timeout_s=timeout_s)
+        await claim.acquire(timeout_s=timeout_s)
     await waiting
     assert not holder.held
     assert now() < began_s + LONG_TTL + TTL + 1
@@ -139,20 +159,26 @@ async def test_successor_of_a_preempting_process_waits_for_the_first_holder(valu
     assert keys.tree(KEY).ttl == TTL
 
 
+@each_past
 @pytest.mark.parametrize(("number", "fault"), each_fault(4))
-async def test_preemption_waits_for_the_holder_despite_a_fault(number: int, fault: Fault) -> None:
+async def test_preemption_waits_for_the_holder_despite_a_fault(
+    number: int, fault: Fault, past: str
+) -> None:
     keys = FakeKeys()
+    claim = await preempting_after(past, keys, Link(keys))
     holder = await unreachable_holder(keys)
     keys.faults = {len(keys.calls) + number: fault}
-    claim = await preempting(keys).acquire()
+    await claim.acquire()
     assert not holder.held
     await claim.release()
     assert keys.keys() == []
 
 
-async def test_short_attempts_complete_a_preemption_in_time() -> None:
+@each_past
+async def test_short_attempts_complete_a_preemption_in_time(past: str) -> None:
     keys = FakeKeys()
-    holder, claim = await unreachable_holder(keys), preempting(keys)
+    claim = await preempting_after(past, keys, Link(keys))
+    holder = await unreachable_holder(keys)
     async with asyncio.timeout(LONG_TTL + 1):
         while not claim.held:
             with suppress(LockTimeout):
