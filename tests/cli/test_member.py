@@ -169,6 +169,23 @@ def test_remove_and_update_select_a_member_by_name(cluster):
     assert removed == Ran(0, "Removed member 1a from cluster\n", "")
 
 
+@pytest.mark.parametrize("similar", ["n10", "an1", "n", "1", "N1", "n1.example.com", "n1 ", ""])
+@pytest.mark.parametrize("words", [("remove",), ("update", "http://a:3")])
+def test_name_selects_no_member_with_a_similar_name(cluster, words, similar):
+    cluster.members({**FIRST, "name": similar})
+    ran = cluster.ctl("member", words[0], "--name", "n1", *words[1:])
+    assert ran == Ran(1, "", "no member is named n1; see `kvraftctl member list`\n")
+    assert {request.method for request in cluster.stub.seen} == {"GET"}
+
+
+@pytest.mark.parametrize("similar", ["1", "a", "1a0", "21a"])
+def test_id_selects_no_member_with_a_similar_id(cluster, similar):
+    cluster.members({**FIRST, "id": similar})
+    ran = cluster.ctl("member", "remove", "1a")
+    assert ran == Ran(1, "", "Couldn't find a member in the cluster with an ID of 1a.\n")
+    assert {request.method for request in cluster.stub.seen} == {"GET"}
+
+
 @pytest.mark.parametrize(
     ("words", "text"),
     [
