@@ -28,13 +28,16 @@ from kvraft.core.replica.outcomes import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
     from jepsen_like.sim.nemesis import Executor
 
 MAX_MEMBERS = 7
+# Additions pile up during an outage, and may all succeed after it. Without a limit, the cluster can
+# then grow until its heartbeats alone exhaust the events of a run.
+MAX_PENDING_ADDITIONS = 5
 UNKNOWN_ID = 0xDEAD
 # Assumption "a minority" in docs/guarantees.md: a removal must not leave half of the voters lost.
 # After a loss, the strict checks need this many election timeouts to ensure that.
@@ -73,6 +76,8 @@ class Operator:
         self._executor = executor
         self.starts_added_members = True  # False: a script does it
         self.changes: list[RequestedChange] = []
+        # Each addition has its outcomes, and a test of whether the process that received it runs.
+        self._additions: list[tuple[list[ChangeOutcome], Callable[[], bool]]] = []
         self._urls = 100
         # These members were added, but must never be started.
         self._never: set[int] = set()
@@ -134,6 +139,8 @@ class Operator:
     def _request(self, member: Member, change: MemberChange) -> None:
         if change.kind is ChangeKind.REMOVE and self._world.now_ns < self._careful_until_ns:
             return
+        if change.kind is ChangeKind.ADD and self._pending_additions() >= MAX_PENDING_ADDITIONS:
+            return
         details: dict[str, Any] = {"ask": member.number}
         if change.member_id:
             details["member"] = change.member_id
@@ -144,6 +151,9 @@ class Operator:
             if change.kind is ChangeKind.ADD and self._draw_v3(LEARNER_SHARE):
                 details["as_learner"] = True
         self._executor.act(NAMES[change.kind], details)
+
+    def _pending_additions(self) -> int:
+        return sum(not outcomes and is_running() for outcomes, is_running in self._additions)
 
     def _draw_v3(self, share: float) -> bool:
         return self._cluster.config.v3_clients > 0 and self._v3_rng.random() < share
@@ -220,10 +230,12 @@ class Operator:
         incarnation = member.incarnation
         if change.kind is ChangeKind.REMOVE:
             self._leaving.append(change.member_id)
+        outcomes: list[ChangeOutcome] = []
+        if change.kind is ChangeKind.ADD:
+            self._additions.append((outcomes, partial(member.is_running, incarnation)))
 
         def ask() -> None:
             self._world.note("operator requests", member.number, change)
-            outcomes: list[ChangeOutcome] = []
             replica = member.replica
             before = replica._next_request_id
             callback = partial(self._on_outcome, change, outcomes)
