@@ -42,10 +42,21 @@ DEPOSED_LEADER_MEETS_A_WIPED_MEMBER: Final = (
 )
 """Member 1, if it is elected without 3, is deposed by 2 and 3. Then 3 forgets that."""
 
+LATE_MEMBER_STORES_NOTHING: Final = (
+    at(0, "slow disk", member=3, ms=60_000),
+    at(3_900, "cut power", member=3, calls=0, mode="nothing", chance=0, ms=5_000),
+)
+"""Member 3 joins late, and loses its power before its first sync."""
+
 
 def _returns(name: str, result: bool) -> Callable[[], list[Patch]]:
     """A function of `emptied` always has this result."""
     return lambda: [(emptied, name, lambda *_: result)]
+
+
+def _blank_voter_publishes() -> list[Patch]:
+    """The leader accepts the record too, as the leaders of releases before 0.17.0 do."""
+    return _returns("may_report_start", True)() + _returns("may_take_proposals", True)()
 
 
 @wraps(RaftCore, "_require_caught_up")
@@ -74,9 +85,18 @@ MUTANTS: Final = (
     define(
         "start published by a blank voter",
         "An initial voter publishes its start before its disk has an entry from a leader.",
-        _returns("may_report_start", True),
+        _blank_voter_publishes,
         scenario("emptied_voter_is_not_one_that_crashed_early", "counts as emptied"),
         SimRuns(WIPING, "precedes its first election"),
+    ),
+    define(
+        "record accepted from a blank voter",
+        "A leader appends the record of an initial voter that has joined with an empty log.",
+        _returns("may_take_proposals", True),
+        SimRuns(
+            SCRIPTED._replace(late_start_ms=2_000), "acknowledge no write",
+            script=LATE_MEMBER_STORES_NOTHING,
+        ),
     ),
     define(
         "blank learner promoted", "A learner is promoted while it has only the initial entries.",

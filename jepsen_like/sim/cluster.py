@@ -6,6 +6,7 @@ It is independent of clients and of fault injection.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
@@ -75,10 +76,20 @@ class Cluster:
     def start(self) -> None:
         """Start all members and observers, each after a random delay."""
         for member in self.members.values():
-            self.world.after(self._rng.randint(0, 50) * MILLISECOND_NS, member.start)
+            delay_ns = self._rng.randint(0, 50) * MILLISECOND_NS
+            if self.config.late_start_ms and member.ordinal == self.config.members:
+                member.starts_late = True
+                delay_ns += self.config.late_start_ms * MILLISECOND_NS
+                self.world.after(delay_ns, partial(self._start_unless_frozen, member))
+            else:
+                self.world.after(delay_ns, member.start)
         for observer in self.observers.values():
             self.world.after(observer.rng.randint(0, 2000) * MILLISECOND_NS, observer.start)
         self.auth.start()
+
+    def _start_unless_frozen(self, member: Member) -> None:
+        if not self.frozen:
+            member.start()
 
     def join(self, number: int) -> Member:
         """The process of a member that has been added to the running cluster."""

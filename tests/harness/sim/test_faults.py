@@ -354,3 +354,20 @@ def test_unhealed_scripted_faults_are_healed_at_the_end() -> None:
     run = Run(1, QUIET, script)
     assert not run.execute().failure
     assert run.actions == script
+
+
+def test_late_initial_member_joins_with_an_empty_log() -> None:
+    run, _ = started(QUIET._replace(late_start_ms=2500))
+    late = run.cluster.members[3]
+    assert run.world.wait(SECOND_NS, lambda: late.up)
+    assert late.replica.core.log.last == 0
+    end(run)
+
+
+def test_late_initial_member_bootstraps_if_it_reaches_no_peer() -> None:
+    run, _ = started(QUIET._replace(late_start_ms=2500))
+    late = run.cluster.members[3]
+    act(run, "partition", **isolation(run, late))
+    advance(run, 1)
+    assert late.replica.core.log.last == 3
+    end(run)
