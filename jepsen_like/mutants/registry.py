@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.mutants import (
+    auth,
     catch_up,
     clocks,
     consensus,
@@ -39,6 +40,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *v3.MUTANTS,
     *leases.MUTANTS,
     *layers.MUTANTS,
+    *auth.MUTANTS,
 )
 
 

@@ -7,4 +7,6 @@ The store is the fake of `kvraft.testing`, without members: `jepsen_like.sim` te
 and a client sees these only as outages, late responses and unknown outcomes, which are injected
 directly here. One minute of CPU time simulates 5 hours of a fleet on this store, but only 45
 minutes of three simulated members alone.
+
+The exception is `auth.py`, which runs whole members and observers on the hosts of `hosts.py`.
 """

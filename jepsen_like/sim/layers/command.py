@@ -25,7 +25,7 @@ from jepsen_like.options import (
     set_help,
     show_progress,
 )
-from jepsen_like.sim.layers import confd, flannel, fleet, locks
+from jepsen_like.sim.layers import auth, confd, flannel, fleet, locks
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing import virtual
 
@@ -37,8 +37,9 @@ LAYERS: Final[dict[str, Execute]] = {
     "flannel": flannel.execute,
     "locks": locks.execute,
     "confd": confd.execute,
+    "auth": auth.execute,
 }
-SHARES: Final = {"fleet": 4, "flannel": 2, "locks": 2, "confd": 2}  # of all seeds
+SHARES: Final = {"fleet": 4, "flannel": 2, "locks": 2, "confd": 2, "auth": 1}  # of all seeds
 HOUR_S: Final = 3600
 
 
@@ -86,7 +87,7 @@ def run_layer(layer: str, seed: int) -> LayerRun:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Simulate fleet, flannel, confd and locks under faults in virtual time, one run per "
+        "Simulate fleet, flannel, confd, locks and auth under faults in virtual time, one run per "
         "seed,\nand check their guarantees.",
         {
             "sim-layers": "run 2,000 seeds (several minutes)",
