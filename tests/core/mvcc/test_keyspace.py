@@ -6,7 +6,7 @@ from kvraft.core.mvcc.keyspace import BLOCK_RECORDS, KeySpace
 from kvraft.core.mvcc.messages import KeyValue
 
 
-def test_trimming_does_not_copy_the_dropped_history():
+def test_trimming_does_not_copy_the_dropped_history() -> None:
     count = 4 * BLOCK_RECORDS + 5
     keyspace = KeySpace()
     for number in range(count):
