@@ -1,4 +1,4 @@
-"""A watch that begins at an empty store is authorized before its first event."""
+"""A watch that begins before its member has caught up is authorized afterwards."""
 
 from __future__ import annotations
 
@@ -124,6 +124,22 @@ def test_snapshot_that_loads_during_the_password_check_decides(wire):
     put_user(wire.service, "web")
     catch_up(wire)
     assert (client.take(), client.closed) == (b"", True)
+
+
+@pytest.mark.parametrize(("headers", "events"), [([], 0), ([ROOT], 1)])
+def test_watch_at_an_outdated_store_continues_until_auth_is_enabled(wire, headers, events):
+    wire.service.applied_term = 2
+    wire.port.startup.has_caught_up = lambda: False
+    client = watch(wire, STREAM, *headers)
+    write(wire)
+    assert client.take().count(b'"action":"set"') == 1
+    protect(wire.service)
+    write(wire)
+    wire.loop.advance(0.1)
+    assert (client.take(), client.closed) == (b"", False)
+    wire.port.startup.has_caught_up = lambda: True
+    wire.loop.advance(0.1)
+    assert (client.take().count(b'"action":"set"'), client.closed) == (events, not events)
 
 
 def test_client_that_leaves_is_forgotten(wire):
