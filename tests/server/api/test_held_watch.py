@@ -8,7 +8,7 @@ from kvraft.core.store.limits import HISTORY_EVENTS
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api import password
 from kvraft.server.api.keys import START_WAIT_S
-from tests.server.api.protected import HASH, ROOT, basic, protect, put_role, put_user
+from tests.server.api.protected import HASH, ROOT, basic, drop_role, protect, put_role, put_user
 from tests.server.api.wire import Wire
 from tests.support.raw_http import request
 
@@ -127,13 +127,18 @@ def test_snapshot_that_loads_during_the_password_check_decides(wire):
 
 
 @pytest.mark.parametrize(("headers", "events"), [([], 0), ([ROOT], 1)])
-def test_watch_at_an_outdated_store_continues_until_auth_is_enabled(wire, headers, events):
+@pytest.mark.parametrize("had_auth", [False, True])
+def test_watch_at_an_outdated_store_continues_until_auth_changes(wire, had_auth, headers, events):
     wire.service.applied_term = 2
+    protect(wire.service, on=had_auth)
+    put_role(wire.service, "guest", ("/*",))
+    wire.request(b"GET", b"/v2/keys/", None, ROOT)
     wire.port.startup.has_caught_up = lambda: False
     client = watch(wire, STREAM, *headers)
     write(wire)
     assert client.take().count(b'"action":"set"') == 1
     protect(wire.service)
+    drop_role(wire.service, "guest")
     write(wire)
     wire.loop.advance(0.1)
     assert (client.take(), client.closed) == (b"", False)
