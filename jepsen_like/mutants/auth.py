@@ -33,6 +33,11 @@ def _watch_is_not_held(watch: HeldWatch) -> None:
     pass
 
 
+@replaces(HeldWatch, "withholds_events")
+def _only_an_empty_store_withholds(watch: HeldWatch) -> bool:
+    return watch._began_empty
+
+
 def _ignores_replay(owner: type, name: str) -> Callable[[], list[Patch]]:
     """During this method, `is_replaying` is False."""
 
@@ -68,6 +73,11 @@ MUTANTS: Final = (
         "watch of an empty store not held",
         "A watch that began on an empty store is never authorized.",
         _watch_is_not_held, LayerRuns("auth", f"wait=true.* {_LEAK_AT_MEMBER}"),
+    ),
+    define(
+        "watch of an outdated store not held",
+        "A watch keeps its events while its member catches up with a change of auth.",
+        _only_an_empty_store_withholds, LayerRuns("auth", "which was written under auth"),
     ),
     define(
         "old states served", "A member that loses its leader during a refill serves that state.",

@@ -5,7 +5,8 @@ may miss it. Then the power fails repeatedly, a member loses its disk, and refil
 Meanwhile clients with no, a wrong and the right password use every server.
 
 A server may authorize reads by stored permissions that precede auth (docs/auth.md). So a member
-that starts with such data is *stale*, as is an observer that may have copied it.
+that starts with such data is *stale*, as is an observer that may have copied it. Even a stale
+server must not reveal a value that was written under auth.
 """
 
 from __future__ import annotations
@@ -232,7 +233,7 @@ class AuthSim:
         follows = host in self.members and host.replica is not None and host.replica.core.leader
         response = await self.send(host, request, password, "intruder")
         status, values = response[9:12], _VALUE.findall(response)
-        # A watch reports the index of its start, whose permissions it keeps.
+        # A watch reports the index of its start.
         index = _RAFT_INDEX.search(response)
         precedes_auth = index is None or int(index[1]) < self.auth_index
         who = f"{request} at {host.name} with {f'the {password}' if password else 'no'} password"
@@ -240,7 +241,8 @@ class AuthSim:
             if status.startswith("2"):
                 self.fail(f"{who} has changed a protected key")
         elif host.is_stale and precedes_auth and "quorum" not in request:
-            return
+            if password != PASSWORD and (later := set(values) & self.is_acknowledged.keys()):
+                self.fail(f"{who} has received {min(later)}, which was written under auth")
         elif values and password != PASSWORD:
             self.fail(f"{who} has received the protected value {values[0]}")
         elif follows and status == "404":
@@ -328,10 +330,10 @@ class AuthSim:
         async with Client([self.members[0].url], username="root", password=PASSWORD) as client:
             tree = await client.get("/secret", recursive=True, quorum=True)
         counts = Counter(node.value for node in tree.node.walk())
-        self.is_acknowledged |= {"secret-first": True, "secret-last": True}
         if counts["intruder"]:
             self.fail("a request without the password has changed a protected key")
-        for value, is_acknowledged in self.is_acknowledged.items():
+        written = self.is_acknowledged | {"secret-first": True, "secret-last": True}
+        for value, is_acknowledged in written.items():
             if not is_acknowledged <= counts[value] <= 1:
                 self.fail(f"the value {value} is stored {counts[value]} times")
 

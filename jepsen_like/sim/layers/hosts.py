@@ -82,6 +82,8 @@ class _End(PipeEnd):
     def close(self) -> None:
         self._is_flushing = True
         self.pause_reading()
+        # The base class would request this too late, when the ends are no longer connected.
+        self.write_eof()
         self._delay.add(0, super().close, LATENCY_S)
 
     def is_closing(self) -> bool:
