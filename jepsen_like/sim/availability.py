@@ -3,6 +3,9 @@
 Each healthy member gets a write at every tick, until it has acknowledged one. So the result does
 not depend on the pauses and timeouts of the workload's clients. The liveness phase checks this once
 the faults end, and the progress phase again and again while a minority stays faulty.
+
+A member that waits for a catch-up gets only one write per second. Each write extends the log that
+the lagging members must fetch, so a write per tick and member could outrun a slow disk.
 """
 
 from __future__ import annotations
@@ -52,6 +55,9 @@ def expect_writes(
     # These members have acknowledged a write, or need not.
     done: set[int] = set()
     acknowledged = False
+    # These members wait for a catch-up, of their own or of the quorum.
+    delayed: list[Member] = []
+    next_write_ns: Counter[Member] = Counter()
 
     def on_outcome(number: int, outcome: object) -> None:
         nonlocal acknowledged
@@ -74,13 +80,17 @@ def expect_writes(
                 f"{AVAILABLE_TIMEOUTS} election timeouts, {situation}"
             )
         for member in waiting:
+            if member in delayed and world.now_ns < next_write_ns[member]:
+                continue
             if member.up and (member.accepting() or _is_too_far_behind(member, leader)):
+                next_write_ns[member] = world.now_ns + SECOND_NS
                 write = partial(member.replica.propose, WRITE, partial(on_outcome, member.number))
                 member.deliver(member.incarnation, write)
         # Assumption "healthy" in docs/guarantees.md: a member that lags far must first catch up.
-        if lagging := [one for one in waiting if leader and _is_catching_up(leader, one)]:
-            is_needed = not cluster.has_quorum([one for one in staying if one not in lagging])
-            for member in waiting if is_needed else lagging:
+        if delayed := [one for one in waiting if leader and _is_catching_up(leader, one)]:
+            if not cluster.has_quorum([one for one in staying if one not in delayed]):
+                delayed = waiting
+            for member in delayed:
                 excused_ns[member] = min(excused_ns[member] + config.tick_ns, MAX_CATCH_UP_NS)
             # Assumption "catches up" in docs/guarantees.md: the writes are slower than the disks.
             if max(excused_ns.values()) > MAX_CATCH_UP_NS // 2:

@@ -40,3 +40,15 @@ def test_long_catch_up_slows_only_the_clients_and_only_meanwhile(monkeypatch):
     expect_writes(run.cluster, [follower], "in a test")
     assert run.world.now_ns - began_ns > availability.MAX_CATCH_UP_NS // 2
     assert run.cluster.config == config
+
+
+def test_writes_of_the_checker_do_not_outrun_a_catch_up(monkeypatch):
+    run, leader = started(QUIET._replace(clients=0))
+    follower, began_ns = followers(run, leader)[0], run.world.now_ns
+    monkeypatch.setattr(availability, "_is_catching_up", lambda *_: True)
+    writes = []
+    follower.accepting = lambda: writes.append(run.world.now_ns) or True
+    follower.disk_hung = True
+    with pytest.raises(Violation, match="acknowledge no write"):
+        expect_writes(run.cluster, [follower], "in a test")
+    assert len(writes) <= 1 + (run.world.now_ns - began_ns) / SECOND_NS
