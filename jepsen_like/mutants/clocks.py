@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.mutants.mutant import Function, OneTest, Patch, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH
-from jepsen_like.sim import replacement
 from jepsen_like.sim.config import SimConfig
 from kvraft.core.replica import limits, log_time
 from kvraft.core.replica.appender import Appender
 from kvraft.core.replica.log_time import LogTime
 from kvraft.core.store.store import Store
+from kvraft.tools.admin import new_cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -84,7 +84,7 @@ def _ignores_offset(store: Store, offset_ns: int) -> None:
 
 
 def _restores_without_offset() -> list[Patch]:
-    return [(replacement, "inherited_offsets", lambda records, members: {})]
+    return [(new_cluster, "inherited_offsets", lambda records, members: {})]
 
 
 MUTANTS: Final = (

@@ -11,7 +11,6 @@ may be compacted. A member of the old history may stay up, without a quorum.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -23,16 +22,16 @@ from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
 from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, claimed_ns
 from kvraft.core.raft.core import Role
-from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
-from kvraft.core.replica import membership
-from kvraft.core.replica.clock_offsets import inherited_offsets
+from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage import Identity, Storage
+from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.snapshot import with_records
+from kvraft.core.store.store import Store
 from kvraft.server.bootstrap.force_new_cluster import forced_log
 from kvraft.server.bootstrap.initial_state import restore
-from kvraft.server.bootstrap.replica_builder import initial_entries
+from kvraft.server.bootstrap.replica_builder import NewCluster, initial_entries
+from kvraft.tools.admin import new_cluster
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
@@ -214,26 +213,17 @@ class Replacements:
         return replace
 
     def _restore(self) -> Replace:
-        replica, infos = self._leader().replica, self._cluster.initial_members
-        voters = Membership(tuple(info.id for info in infos), ())
-        meta = SnapshotMeta(replica.applied_index, replica.applied_term, voters)
-
-        def edit(records: dict[bytes, bytes]) -> dict[bytes, bytes]:
-            kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
-            for info in infos:
-                document = json.dumps({"peerURLs": info.peer_urls})
-                kept[membership.raft_attributes_record(info.id)] = document.encode()
-            return kept | inherited_offsets(records, voters.voters)
-
-        chunks = list(with_records(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES), edit))
+        replica, infos = self._leader().replica, tuple(self._cluster.initial_members)
+        meta = SnapshotMeta(replica.applied_index, replica.applied_term, replica.core.membership)
+        store = Store.restore(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES))
+        info = BackupInfo(self._cluster_id, 0, meta, None, None, "")
+        backup = new_cluster.backup_of(store, info, lambda _: None)
 
         def replace(initial_members: list[Member]) -> list[Member]:
             self._cluster_id += 1
             for member in initial_members:
-                Storage.create(
-                    self._wipe(member), DATA_DIR, Identity(member.number, self._cluster_id), [],
-                    HardState(meta.term, 0, meta.index), snapshot=meta, chunks=chunks,
-                ).close()  # fmt: skip
+                restored = NewCluster(Identity(member.number, self._cluster_id), infos)
+                new_cluster.restore(self._wipe(member), backup, restored, DATA_DIR)
             return initial_members
 
         return replace
