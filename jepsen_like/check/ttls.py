@@ -42,12 +42,12 @@ def check_ttls(
     agreed: CommittedLog,
     healthy_ns: int = -1,
     heartbeat_ns: int = 0,
-    excused_ns: Callable[[int, int], int] = lambda _from_ns, _until_ns: 0,
+    excuses: Callable[[int, int, int], bool] = lambda _early_ns, _from_ns, _until_ns: False,
 ) -> None:
     """No key expired before its TTL had passed since the client sent the request.
 
-    From `healthy_ns` on and under one leader, none expired late. `excused_ns` returns how much
-    wrong clocks may have taken from a TTL between two times.
+    From `healthy_ns` on and under one leader, none expired late. `excuses` returns whether
+    wrong clocks may have taken so much from a TTL between two times.
     """
     # A directory keeps its version when its TTL changes, so the version identifies no write.
     requested: dict[tuple[bytes, int], tuple[Operation, int, Applied]] = {}
@@ -75,7 +75,7 @@ def check_ttls(
             # An election may also happen between appending the expiry and committing it.
             has_one_leader = written.entry.term == applied.entry.term == applied.term
             early_ns = ttl_ns - lived_ns - drift_ns(ttl_ns) - (0 if has_one_leader else EARLY_NS)
-            if early_ns > 0 and early_ns > excused_ns(operation.invoked_ns, applied.at_ns):
+            if early_ns > 0 and not excuses(early_ns, operation.invoked_ns, applied.at_ns):
                 raise Violation(
                     f"expired after {lived_ns / SECOND_NS:.3f} s: {operation.describe()}"
                 )

@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
+from jepsen_like.sim.excuses import Excuse
 from kvraft.core.replica.staleness import TOO_STALE
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
@@ -67,10 +68,14 @@ def expect_writes(
 
     while is_majority():
         staying = [one for one in members if not cluster.is_removed(one.number)]
+        if any(one.number not in done for one in members if one not in staying):
+            world.excuses.add(Excuse.MEMBER_REMOVED)
         # The guarantee covers only the members that reach the leader, but at least one.
         if (leader := cluster.leader()) is not None:
             reaches = partial(cluster.network.reachable, leader.number)
-            done.update(one.number for one in staying if not reaches(one.number))
+            if unreachable := {one.number for one in staying if not reaches(one.number)} - done:
+                world.excuses.add(Excuse.LEADER_UNREACHABLE)
+                done.update(unreachable)
         waiting = [one for one in staying if not (acknowledged and one.number in done)]
         if not waiting:
             break
@@ -79,10 +84,12 @@ def expect_writes(
                 f"members {late} acknowledge no write within "
                 f"{AVAILABLE_TIMEOUTS} election timeouts, {situation}"
             )
+        if world.now_ns >= deadline_ns:
+            world.excuses.add(Excuse.CATCHING_UP)
         for member in waiting:
             if member in delayed and world.now_ns < next_write_ns[member]:
                 continue
-            if member.up and (member.accepting() or _is_too_far_behind(member, leader)):
+            if member.up and (member.accepting() or _excuse_staleness(member, leader)):
                 next_write_ns[member] = world.now_ns + SECOND_NS
                 write = partial(member.replica.propose, WRITE, partial(on_outcome, member.number))
                 member.deliver(member.incarnation, write)
@@ -94,9 +101,12 @@ def expect_writes(
                 excused_ns[member] = min(excused_ns[member] + config.tick_ns, MAX_CATCH_UP_NS)
             # Assumption "catches up" in docs/guarantees.md: the writes are slower than the disks.
             if max(excused_ns.values()) > MAX_CATCH_UP_NS // 2:
+                world.excuses.add(Excuse.CLIENTS_SLOWED)
                 cluster.config = config._replace(think_ms=SLOW_THINK_MS)
         next_deadline_ns = deadline_ns + min(excused_ns[one] for one in waiting)
         world.run_until(min(world.now_ns + config.tick_ns, next_deadline_ns))
+    else:
+        world.excuses.add(Excuse.NO_HEALTHY_MAJORITY)
     cluster.config = config
 
 
@@ -106,7 +116,7 @@ def _is_catching_up(leader: Member, member: Member) -> bool:
     return progress is not None and progress.backlog is not None
 
 
-def _is_too_far_behind(member: Member, leader: Member | None) -> bool:
+def _excuse_staleness(member: Member, leader: Member | None) -> bool:
     """Whether the leader's slow network alone explains why the member rejects its clients.
 
     That is the exception for `--member-max-behind` in docs/guarantees.md. The member's writes must
@@ -116,4 +126,6 @@ def _is_too_far_behind(member: Member, leader: Member | None) -> bool:
     if leader is None or member.staleness.rejection_reason() != TOO_STALE:
         return False
     delay_ns, _ = member.cluster.network.slow.get(leader.number, (0, 0))
-    return 2 * delay_ns > limit_ns // 2 and member.replica.readiness.accepting()
+    if is_excused := 2 * delay_ns > limit_ns // 2 and member.replica.readiness.accepting():
+        member.world.excuses.add(Excuse.SLOW_LEADER)
+    return is_excused

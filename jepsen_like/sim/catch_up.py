@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
+from jepsen_like.sim.excuses import Skip
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
 
@@ -51,10 +52,11 @@ class CatchUp:
         self._stopped = False
 
     def run(self) -> None:
-        """Check one observer or follower, if the cluster has one to spare. Raises Violation."""
+        """Check one observer, or else a follower that the cluster can spare. Raises Violation."""
         cluster, world = self._cluster, self._world
-        candidates: list[Source] = [*cluster.observers.values()] or [*self._spare_followers()]
+        candidates: list[Source] = [*cluster.observers.values()] or [*self._followers()]
         if not candidates:
+            world.excuses.add(Skip.CATCH_UP_WITHOUT_PRE_VOTE)
             return
         cluster.config = cluster.config._replace(disk_bytes_per_s=0)
         laggard = self._rng.choice(candidates)
@@ -70,19 +72,17 @@ class CatchUp:
         world.run_until(world.now_ns + SETTLE_NS, self._converged)
         cluster.check_converged()
 
-    def _spare_followers(self) -> list[Member]:
-        """The followers without which the leader still has a quorum.
+    def _followers(self) -> list[Member]:
+        """The voting followers that have PreVote.
 
-        They need PreVote: heartbeats wait behind entries on a slow link, and an election would
-        rightly begin another transfer.
+        Heartbeats wait behind entries on a slow link, and an election would rightly begin another
+        transfer.
         """
         leader = self._cluster.leader()
         if leader is None:
-            return []
+            raise Violation("the cluster has lost its leader before the catch-up phase")
         voters = leader.replica.core.membership.voters
         running = [member for member in self._cluster.running() if member.number in voters]
-        if len(running) - 1 <= len(voters) // 2:
-            return []
         return [one for one in running if one is not leader and one.replica.core.settings.pre_vote]
 
     def _write_steadily(self) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.progress import IDLE_STAMP_NS, SETTLE_NS
 from jepsen_like.sim.replacement import Replacements
 from jepsen_like.sim.state_comparison import claimed_ns
@@ -72,8 +73,7 @@ class ClockCheck:
         budget_ns = written_ns + TTL_NS + late_ns - world.now_ns
         self._expect("a key does not expire", budget_ns, lambda: not self._has_key())
         early_ns = began_ns + TTL_NS - world.now_ns
-        excused_ns = self._cluster.clocks.excused_ns(began_ns, world.now_ns)
-        if early_ns > EARLY_NS + drift_ns(TTL_NS) + excused_ns:
+        if not self._cluster.excuses_expiry(early_ns - EARLY_NS - drift_ns(TTL_NS), began_ns):
             raise self._violation(f"a key expires {early_ns / SECOND_NS:.1f} s early")
         self._settle()
         world.faults[f"TTL with {self._situation}"] += 1
@@ -103,9 +103,7 @@ class ClockCheck:
     def _replace_leader(self, event: str) -> bool:
         """Return whether a majority has kept running."""
         cluster, leader = self._cluster, self._leader()
-        voters = leader.replica.core.membership.voters
-        can_spare = sum(one.number in voters for one in cluster.running()) > majority(len(voters))
-        is_failover = event == "a failover" and can_spare
+        is_failover = event == "a failover"
         if event == "a restore":
             # A backup has only the published offsets, for which the manual allows `FOLLOW_TICKS`.
             self._wait_for_clocks()
@@ -141,7 +139,8 @@ class ClockCheck:
         cluster, members = self._cluster, self._leader().replica.members
         running = [one for one in cluster.running() if one.number in members]
         if len(running) < majority(len(members)):
-            return  # the manual promises nothing; the others are learners, or were never started
+            self._world.excuses.add(Excuse.TOO_FEW_CLOCKS)
+            return
         clocks_ns = [one.clock.wall_ns() + end_ns - self._world.now_ns for one in running]
         # A stopped member's clock counts too, and may move the median to any running one.
         is_complete = len(running) == len(members)
@@ -159,6 +158,8 @@ class ClockCheck:
                 left_ns = end_ns - self._world.now_ns
                 if abs(node.get("ttl", 0) * SECOND_NS - left_ns) > 2 * EXPIRATION_ERROR_NS:
                     raise self._violation(f"{process.number} shows a wrong `ttl`: {node}")
+                if process.number in cluster.observers:
+                    self._world.faults["`expiration` checked at an observer"] += 1
 
     def _has_key(self) -> bool:
         """Whether the member that has applied the most entries has the key."""

@@ -13,6 +13,7 @@ from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.committed_log import CommittedLog, TagOf
 from jepsen_like.sim.auth import AuthWorkload
 from jepsen_like.sim.clock_audit import ClockAudit
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
@@ -162,6 +163,14 @@ class Cluster:
         numbers = {member.number for member in members}
         both = voters_known_to(self.members.values()), voters_known_to(members)
         return all(len(numbers & voters) >= majority(len(voters)) for voters in both)
+
+    def excuses_expiry(self, early_ns: int, from_ns: int, until_ns: int | None = None) -> bool:
+        """Whether a TTL may end this early, given the outages between these times."""
+        if early_ns > self.clocks.excused_ns(from_ns, until_ns or self.world.now_ns):
+            return False
+        if early_ns > 0:
+            self.world.excuses.add(Excuse.CLOCK_AHEAD_IN_OUTAGE)
+        return True
 
     def check(self) -> None:
         """The invariants that need more than one member."""

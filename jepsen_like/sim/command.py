@@ -23,6 +23,7 @@ from jepsen_like.options import (
     set_help,
     show_progress,
 )
+from jepsen_like.sim.excuses import Excuse, Skip, print_excuses
 from jepsen_like.sim.faults import ACTIONS
 from jepsen_like.sim.operator import NAMES
 from jepsen_like.sim.run import RunResult, prepared_run
@@ -89,6 +90,7 @@ class Total:
         self._faults: Counter[str] = Counter()
         self._counts: Counter[str] = Counter()
         self._empty: Counter[str] = Counter()
+        self._excuses: Counter[Excuse | Skip] = Counter()
         self.done = 0
         self._virtual_ns = 0
         self._events = 0
@@ -99,6 +101,7 @@ class Total:
         self._faults.update(result.faults)
         self._counts.update(result.counts)
         self._empty.update(result.empty)
+        self._excuses.update(result.excuses)
         self._virtual_ns += result.virtual_ns
         self._events += result.events
         if result.failure:
@@ -115,6 +118,7 @@ class Total:
         _print_counts(
             "observed effects:", {n: c for n, c in self._faults.items() if n not in actions}
         )
+        print_excuses(self._excuses)
         clients = ", ".join(f"{count} {name}" for name, count in self._counts.items())
         print(f"clients saw:  {clients}")
         apis = ("v2", "v3") if "v3 responses" in self._counts else ("v2",)

@@ -12,11 +12,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from jepsen_like.base import MILLISECOND_NS, Violation
+from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.sim.cluster import voters_known_to
 from jepsen_like.sim.faults.chooser import FaultChooser
 from jepsen_like.sim.faults.disks import draw_damage
 from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
+from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.membership import MAX_LEARNERS, decode_context, members_from_records
 from kvraft.core.replica.outcomes import (
     ChangeKind,
@@ -47,6 +48,9 @@ V3_SHARE = 0.7
 LEARNER_SHARE = 0.5  # of the additions through the v3 API
 # In a run with v3 clients, this share of the operator's actions is promotions.
 PROMOTION_SHARE = 0.25
+# The repair of a cluster may take this many steps, and each step this long.
+REPAIR_STEPS = 30
+REPAIR_STEP_NS = 60 * SECOND_NS
 
 
 NAMES = {
@@ -343,6 +347,39 @@ class Operator:
         if victim is not None and not victim.lost:
             victim.kill()
             victim.lost = True
+
+    # --- after the faults ---------------------------------------------------------------
+
+    def provide_spare_voter(self) -> None:
+        """Replace absent members and add new ones, until the majority can spare a running voter.
+
+        Raises Violation if the healthy cluster does not accept these changes.
+        """
+        cluster = self._cluster
+        self.starts_added_members = False
+
+        def is_settled() -> bool:
+            return cluster.converged() and not cluster.learners() and cluster.observers_caught_up()
+
+        for _ in range(REPAIR_STEPS):
+            if not self._world.wait(REPAIR_STEP_NS, is_settled):
+                break
+            leader, running = cluster.leader(), {one.number for one in cluster.running()}
+            assert leader is not None
+            voters = leader.replica.core.membership.voters
+            if len(running.intersection(voters)) > majority(len(voters)):
+                return
+            before = self._members()
+            if absent := before.keys() - running:
+                self._send(leader, MemberChange(ChangeKind.REMOVE, min(absent)))
+            else:
+                self._send(leader, MemberChange(ChangeKind.ADD, 0, (self._url(),)))
+            # The strict checks count only members that have been connected for this long.
+            self._world.run_until(self._world.now_ns + 2 * cluster.config.election_ns)
+            for number in self._members().keys() - before.keys():
+                cluster.healed.append(cluster.join(number))
+                cluster.members[number].start()
+        raise Violation(f"the healed cluster gets no spare voter: {sorted(self._members())}")
 
     # --- checks -------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
 from jepsen_like.sim.availability import expect_writes
 from jepsen_like.sim.config import MIXED_FAULTS, SimConfig
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.slow_elections import ALL_RESTARTED, LEADER_KILLED, SlowElection
 from kvraft.core.mvcc.auth import ROOT
 from kvraft.core.mvcc.messages import (
@@ -101,13 +102,11 @@ class ProgressCheck:
         self._first_leader = self._first_term = 0
 
     def run(self) -> None:
-        """Check the configured fault, if the cluster has a voter to spare. Raises Violation."""
+        """Check the configured fault. The cluster needs a voter to spare. Raises Violation."""
         cluster = self._cluster
         voters = self._leader().replica.core.membership.voters
         self._healthy = [one for one in cluster.running() if one.number in voters]
         spare = len(self._healthy) - majority(len(voters))
-        if spare < 1:
-            return
         fault = cluster.config.progress_fault
         if fault != MIXED_FAULTS or not cluster.config.is_like_a_server():
             self._restart()
@@ -209,6 +208,7 @@ class ProgressCheck:
             mixes[member.number] = faults = rng.sample(LASTING_FAULTS, rng.choice((1, 2, 2)))
             # Exception "a leader with two faults" in docs/guarantees.md: it does not resign.
             if member is cluster.leader() and set(faults) == {"hung disk", "cut link"}:
+                world.excuses.add(Excuse.LEADER_WITH_TWO_FAULTS)
                 faults.pop()
             for fault in faults:
                 self._inject(member, fault)
@@ -328,8 +328,7 @@ class ProgressCheck:
         self._expect("a key does not expire", due_ns + late_ns - world.now_ns, expired)
         early_ns = began_ns + ttl_ns - world.now_ns
         # The idle stamps have recorded all earlier changes of the clocks.
-        excused_ns = cluster.clocks.excused_ns(stamped_ns, world.now_ns)
-        if early_ns > EARLY_NS + drift_ns(ttl_ns) + excused_ns:
+        if not cluster.excuses_expiry(early_ns - EARLY_NS - drift_ns(ttl_ns), stamped_ns):
             raise Violation(f"a key expires {early_ns / SECOND_NS:.1f} s early, with {fault}")
 
     def _restart_when_idle(self, fault: str) -> int:

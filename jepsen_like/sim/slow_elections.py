@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
+from jepsen_like.sim.excuses import Excuse
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
@@ -83,8 +84,10 @@ class SlowElection:
         if term - first_term > MAX_TERMS:
             raise Violation(f"an election takes {term - first_term} terms, with {self._situation}")
         world.run_until(world.now_ns + STABLE_TIMEOUTS * self._cluster.config.election_ns)
-        if self._term() != term and not self._transfers():
-            raise Violation(f"the elected leader does not stay, with {self._situation}")
+        if self._term() != term:
+            if not self._transfers():
+                raise Violation(f"the elected leader does not stay, with {self._situation}")
+            world.excuses.add(Excuse.LEADER_RESIGNED)
         self._expect_commit(first_term)
 
     def _expect_commit(self, old_term: int) -> None:

@@ -19,6 +19,7 @@ from jepsen_like.base import SECOND_NS
 from jepsen_like.check.ttls import MAX_DRIFT_PPM
 
 if TYPE_CHECKING:
+    from jepsen_like.sim.excuses import Excuse, Skip
     from jepsen_like.sim.trace import Recorder
 
 TRACE_EVENTS: Final = 100  # what a failure report shows
@@ -32,8 +33,8 @@ class World:
     """The scheduler of one run, its random streams and its record of what happened."""
 
     __slots__ = (
-        "_heap", "_plans", "_sequence", "events", "faults", "fingerprint", "inspect", "now_ns",
-        "recorder", "seed", "trace",
+        "_heap", "_plans", "_sequence", "events", "excuses", "faults", "fingerprint", "inspect",
+        "now_ns", "recorder", "seed", "trace",
     )  # fmt: skip
 
     def __init__(self, seed: int) -> None:
@@ -41,6 +42,7 @@ class World:
         self.now_ns = 0
         self.trace: deque[tuple[int, tuple[object, ...]]] = deque(maxlen=TRACE_EVENTS)
         self.faults: Counter[str] = Counter()
+        self.excuses: set[Excuse | Skip] = set()
         self.events = 0
         self.fingerprint = 0
         self.recorder: Recorder | None = None  # set before the run begins, or never

@@ -25,6 +25,7 @@ from jepsen_like.options import (
     set_help,
     show_progress,
 )
+from jepsen_like.sim.excuses import Excuse, Skip, print_excuses
 from jepsen_like.sim.layers import auth, confd, flannel, fleet, locks
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing import virtual
@@ -106,6 +107,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     seeds, began_s = seeds_of(options), time.monotonic()
     done: Counter[str] = Counter()
+    excuses: Counter[Excuse | Skip] = Counter()
     failed: list[int] = []
     virtual_s, requests, empty = 0.0, 0, 0
     try:
@@ -114,6 +116,7 @@ def run(options: argparse.Namespace) -> int:
             virtual_s += layer_run.virtual_s
             requests += layer_run.requests
             empty += layer_run.is_empty
+            excuses.update(layer_run.excuses)
             if layer_run.failure:
                 failed.append(layer_run.seed)
             if layer_run.failure or seeds.runs == 1:
@@ -121,6 +124,7 @@ def run(options: argparse.Namespace) -> int:
             runs = seeds.expected(done.total())
             show_progress(done.total(), runs, began_s, f"{len(failed)} failed")
     finally:  # also when it is interrupted
+        print_excuses(excuses)
         print(f"empty runs, in which the layer did no work during the faults: {empty}")
         print(
             f"{virtual_s / HOUR_S:.1f} hours of virtual time, {requests} requests, in "

@@ -9,6 +9,7 @@ from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.result import CheckResult, Verdict
+from jepsen_like.sim.excuses import Excuse
 from kvraft.testing.fakekeys import Fault
 from kvraft.testing.virtual import now
 
@@ -30,6 +31,7 @@ class LayerRun:
         self.virtual_s = 0.0
         # A run is empty until the layer has done some of its work during the faults.
         self.is_empty = True
+        self.excuses: set[Excuse] = set()
         self.requests = 0  # to the store
         self.fingerprint = 0  # of these requests and of `lines`
 

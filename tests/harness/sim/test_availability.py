@@ -7,6 +7,7 @@ import pytest
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim import availability
 from jepsen_like.sim.availability import SLOW_THINK_MS, expect_writes
+from jepsen_like.sim.excuses import Excuse
 from kvraft.core.replica.staleness import OUT_OF_SPACE, TOO_STALE
 from tests.harness.sim.support import QUIET, followers, started
 
@@ -23,6 +24,7 @@ def expect_write_despite_rejection(reason, leader_delay_s):
 def test_slow_leader_excuses_a_stale_member():
     follower = expect_write_despite_rejection(TOO_STALE, 0.3)
     assert not follower.accepting()
+    assert follower.world.excuses == {Excuse.SLOW_LEADER}
 
 
 @pytest.mark.parametrize(("reason", "leader_delay_s"), [(OUT_OF_SPACE, 0.3), (TOO_STALE, 0.2)])
@@ -40,6 +42,7 @@ def test_long_catch_up_slows_only_the_clients_and_only_meanwhile(monkeypatch):
     expect_writes(run.cluster, [follower], "in a test")
     assert run.world.now_ns - began_ns > availability.MAX_CATCH_UP_NS // 2
     assert run.cluster.config == config
+    assert run.world.excuses == {Excuse.CATCHING_UP, Excuse.CLIENTS_SLOWED}
 
 
 def test_writes_of_the_checker_do_not_outrun_a_catch_up(monkeypatch):

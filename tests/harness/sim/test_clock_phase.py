@@ -6,8 +6,8 @@ import pytest
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.sim.config import CLOCK_EVENTS, CLOCK_FAULTS, SimConfig
-from jepsen_like.sim.run import run_seed
-from tests.harness.sim.support import act, advance, started
+from jepsen_like.sim.run import prepared_run, run_seed
+from tests.harness.sim.support import act, advance, run_that_reaches, started
 
 CONFIG = SimConfig(safety_ms=500, clients=2, observers=1, check_core=False, encoded=False)
 
@@ -19,6 +19,17 @@ def test_ttl_outlasts_wrong_clocks(fault, event):
     result = run_seed(1, CONFIG._replace(clock_fault=fault, clock_event=event))
     assert not result.failure, result.failure
     assert result.faults[f"TTL with {fault} before {event}"] == 1
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("v3", [False, True])
+def test_drawn_run_checks_the_clocks_of_an_observer(v3):
+    """Few seeds draw both a clock phase and an observer, so the fixed seeds may miss them."""
+    configs = (prepared_run(seed, v3=v3).config for seed in range(1, 500))
+    config = next(one for one in configs if one.clock_fault and one.observers)
+    run_that_reaches(
+        lambda _, result: "`expiration` checked at an observer" in result.faults, config
+    )
 
 
 def test_suspend_stops_only_the_monotonic_clock():

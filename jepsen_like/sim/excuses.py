@@ -1,0 +1,49 @@
+"""Every excuse that a simulator's checker may grant, and every reason to skip a phase.
+
+A run that is excused or skipped passes without proving the guarantee. So it records the name in
+its set `excuses`, and the summary counts the runs for each name.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from enum import Enum, unique
+
+
+@unique
+class Excuse(Enum):
+    """A case in which the manual promises less; the value is the reason."""
+
+    # These concern "Availability" in docs/guarantees.md.
+    NO_HEALTHY_MAJORITY = "membership changes or damage leave the healed members in a minority"
+    MEMBER_REMOVED = "a removed member need not acknowledge a write"
+    LEADER_UNREACHABLE = "only members that reach the leader must acknowledge writes"
+    CATCHING_UP = "a member is not healthy until it has caught up, so its deadline is later"
+    CLIENTS_SLOWED = "a member catches up only if links and disks are faster than the writes"
+    SLOW_LEADER = "with --member-max-behind, a distant leader makes members reject clients"
+    LEADER_WITH_TWO_FAULTS = "a leader with a hung disk and a broken link may block a majority"
+    # This is "Activation" in docs/v3.md.
+    V3_AWAITS_MEMBER = "v3 starts only after each absent member is started or removed"
+    # These concern "TTLs and clocks" in docs/operations/failures.md.
+    CLOCK_AHEAD_IN_OUTAGE = "after an outage, a wall clock that is ahead expires keys early"
+    TOO_FEW_CLOCKS = "`expiration` follows the wall clocks only if most members run"
+    # This is flannel's row in docs/guarantees.md.
+    HOST_RECONNECTS_LATE = "flannel removes the route of a host whose lease stays lost"
+    # This is the resignation in `core/raft/disk_lag.py`.
+    LEADER_RESIGNED = "a leader on a slow disk may transfer leadership to a faster one"
+
+
+@unique
+class Skip(Enum):
+    """A phase that a run has drawn, but cannot have; the value is the reason."""
+
+    ALL_MEMBERS_REMOVED = "no cluster is left for the liveness check or any later phase"
+    CATCH_UP_WITHOUT_PRE_VOTE = "there is no observer, and a slow follower would start elections"
+
+
+def print_excuses(runs: Counter[Excuse | Skip]) -> None:
+    for title, kind in ("runs with an excuse:", Excuse), ("runs with a skipped phase:", Skip):
+        names = [one for one in runs if isinstance(one, kind)]
+        print(title if names else f"{title} none")
+        for one in sorted(names, key=lambda one: one.name):
+            print(f"    {one.name.lower().replace('_', ' '):<28} {runs[one]:>6}  {one.value}")
