@@ -86,7 +86,7 @@ async def test_intact_member_names_the_cause_and_waits_for_the_third(trio, caplo
     assert health["health"] == "false"
     for text in health["reason"], caplog.text:
         assert WARNING in text
-        assert "tart the missing members" in text
+        assert text.index("its own disk") < text.index("start the missing members")
         assert "kvraft force-new-cluster" in text
     assert caplog.text.count(WARNING) == 1
     # A restart would not help, so a liveness probe must pass.
