@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.hosts import HOST, Network, SlowDisk, simulated
+from jepsen_like.sim.layers.hosts import HOST, Network, simulated, slow_disk
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.client import Client
 from kvraft.core.replica.reads import FIRST_TERM
@@ -139,8 +139,8 @@ class AuthSim:
         )
         config = config._replace(
             replica=replica,
-            make_queue=partial(SlowDisk, SNAPSHOT_JOB_S),
-            make_log_queue=partial(SlowDisk, LOG_JOB_S),
+            make_queue=partial(slow_disk, SNAPSHOT_JOB_S),
+            make_log_queue=partial(slow_disk, LOG_JOB_S),
         )
         # This skips the query of the peers, which rejects a wiped member only if they respond.
         initial = startup.bootstrap_data(PEER_URLS, "token", host.name)

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 from typing import Any, Final
 from unittest.mock import patch
 
-from kvraft.core.replica.ready_loop import DiskJob, JobDone
 from kvraft.embedded.memory_client import PipeEnd
 from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.server.bootstrap.addresses import ListenGroup
@@ -45,16 +44,13 @@ class _Delay:
         self._calls.popleft()()
 
 
-class SlowDisk(InlineQueue):
-    """A disk queue whose jobs take virtual time."""
-
-    def __init__(self, job_s: float, loop: asyncio.AbstractEventLoop, name: str) -> None:
-        super().__init__(loop, name)
-        self._job_s = job_s
-        self._delay = _Delay()
-
-    def submit(self, job: DiskJob, finished: JobDone) -> None:
-        self._delay.add(self._job_s, partial(self._run_on_loop, job, finished))
+def slow_disk(job_s: float, loop: asyncio.AbstractEventLoop, name: str) -> InlineQueue:
+    """Return a disk queue whose jobs take virtual time. The compiled build allows no subclass."""
+    delay = _Delay()
+    slow_loop: Any = SimpleNamespace(
+        call_soon=lambda *call: delay.add(job_s, partial(*call)), create_future=loop.create_future
+    )
+    return InlineQueue(slow_loop, name)
 
 
 class _End(PipeEnd):
