@@ -2,8 +2,8 @@
 
 If no voter has received the last leader's time since its start, the new leader measures the
 downtime by its wall clock. Keys then expire early by as much as that clock is ahead of the clock
-of the leader before or, after a restore, of the median clock. Every other election must ignore the
-wall clocks.
+of the leader before. After a restore, or if a snapshot has replaced the last stamp, only the median
+clock is known, and takes that place. Every other election must ignore the wall clocks.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import Heartbeat
 from kvraft.core.raft.quorum import majority
+from kvraft.core.replica.log_time import last_stamp
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member
@@ -36,11 +37,15 @@ class ClockAudit:
         self._known_terms: dict[int, int] = {}
         self._start_errors_ns: dict[int, int] = {}
         self._log_terms: dict[int, int] = {}  # of the last entry before the member led
+        self._lacks_stamp: dict[int, bool] = {}  # at the member's start
 
     def started(self, member: Member) -> None:
         self._known_terms[member.number] = 0
         self._start_errors_ns[member.number] = member.clock.wall_offset_ns
-        self._log_terms[member.number] = member.replica.core.log.last_term()
+        log = member.replica.core.log
+        self._log_terms[member.number] = log.last_term()
+        is_whole_log = log.first - 1 == log.compacted
+        self._lacks_stamp[member.number] = is_whole_log and last_stamp(log.entries) is None
 
     def received(self, member: Member, frame: object) -> None:
         if type(frame) is Heartbeat and frame.term >= member.replica.core.term:
@@ -53,13 +58,16 @@ class ClockAudit:
             return
         now_ns, error_ns = member.world.now_ns, member.clock.wall_offset_ns
         if self._known_terms[number] != core.term and self._lacks_time(member):
+            if self._lacks_stamp[number]:
+                members = member.cluster.members
+                self.note_median([members[one] for one in core.membership.voters if one in members])
             highest_ns = max(error_ns, self._start_errors_ns[number])
             self._readings.append(_Reading(now_ns, highest_ns, ends_outage=True))
         self._known_terms[number] = core.term
         self._readings.append(_Reading(now_ns, error_ns, ends_outage=False))
 
-    def backed_up(self, members: list[Member]) -> None:
-        """A backup passes on only the median offset, so a clock is fast if it is ahead of that."""
+    def note_median(self, members: list[Member]) -> None:
+        """A snapshot keeps only the median offset, so a clock is fast if it is ahead of that."""
         error_ns = median_low(member.clock.wall_offset_ns for member in members)
         self._readings.append(_Reading(members[0].world.now_ns, error_ns, ends_outage=False))
 

@@ -108,7 +108,7 @@ class ClockCheck:
             # A backup has only the published offsets, for which the manual allows `FOLLOW_TICKS`.
             self._wait_for_clocks()
             listed = leader.replica.members.keys() & cluster.members.keys()
-            cluster.clocks.backed_up([cluster.members[number] for number in listed])
+            cluster.clocks.note_median([cluster.members[number] for number in listed])
             Replacements(cluster).restore()
         elif is_failover:
             leader.kill()
