@@ -327,12 +327,13 @@ class AuthSim:
             self.network.isolated -= set(MEMBERS)
 
     async def check_final_state(self) -> None:
+        # The clients keep writing, and the read may miss a write that is acknowledged during it.
+        written = self.is_acknowledged | {"secret-first": True, "secret-last": True}
         async with Client([self.members[0].url], username="root", password=PASSWORD) as client:
             tree = await client.get("/secret", recursive=True, quorum=True)
         counts = Counter(node.value for node in tree.node.walk())
         if counts["intruder"]:
             self.fail("a request without the password has changed a protected key")
-        written = self.is_acknowledged | {"secret-first": True, "secret-last": True}
         for value, is_acknowledged in written.items():
             if not is_acknowledged <= counts[value] <= 1:
                 self.fail(f"the value {value} is stored {counts[value]} times")
