@@ -48,8 +48,9 @@ MUTATOR      := build/mutator
 CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
 NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python archive-compiled wine jepsen-half \
                  soak-kill sim-nightly
+HOSTS_PARTS   := install-hosts test-hosts
 RELEASE_PARTS := install-pythons packages installed old-python lowest archive-python containers \
-                 test-release distributions jepsen-release soak-release
+                 test-release distributions $(HOSTS_PARTS) jepsen-release soak-release
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # The runner names a file for each part, so that pytest omits the passed tests when a run resumes.
 # A part that measures coverage, or runs the same tests twice, must not use it.
@@ -119,7 +120,7 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-quick test-slow \
         examples story pythons library cover ci nightly search sim sim-v3 sim-layers jepsen etcd-3.5 \
         fuzz-storage fuzz-parsers fuzz-import bench archive dist wheel deb release upgrade clean \
-        mutation handlers same-traces archive-harness \
+        mutation handlers same-traces archive-harness hosts \
         $(CI_PARTS) $(NIGHTLY_PARTS) $(RELEASE_PARTS) $(SEARCH_PARTS) $(ALIASES)
 
 help:
@@ -595,9 +596,25 @@ release: $(READY) ## build the release files into dist; test them, the container
 	@.ci/install release
 	@$(RUN_PARTS) $(RELEASE_PARTS) --allow $(ALLOW) $(ARGS)
 
-# The tests of the files in dist. `containers` and `distributions` run the remaining ones.
+# The tests of the files in dist. `containers`, `distributions` and `hosts` run the remaining ones.
 test-release: $(READY)
-	@$(BIN)/$(PYTEST) --tier release -m 'not image' --ignore $(DISTRIBUTION_TESTS) $(RESUME) $(ARGS)
+	@$(BIN)/$(PYTEST) --tier release -m 'not image and not hosts' --ignore $(DISTRIBUTION_TESTS) \
+	    $(RESUME) $(ARGS)
+
+# Follows the manual's recipes on booted Debian hosts; needs root. Resumable.
+hosts: $(READY)
+	@$(RUN_PARTS) $(HOSTS_PARTS) --allow $(ALLOW) $(ARGS)
+
+# Builds the packages, and installs the hosts' systems.
+install-hosts: $(READY)
+	@.ci/install hosts
+	@$(BIN)/python -m tests.system.hosts
+
+# RELEASE=0.16.0 tests the packages and pages of that release instead.
+test-hosts: $(READY)
+	@echo "--- pytest on booted hosts"
+	@BOOT_HOSTS=$(RELEASE) $(BIN)/pytest -v -n $(CORES) --dist worksteal -m hosts $(RESUME) \
+	    $(or $(ARGS),tests/system/hosts)
 
 # All release files, each with a smoke test: the source archive, the wheels, the archive for Linux
 # and the Debian packages; 3 minutes per Python.

@@ -100,9 +100,14 @@ class Machine:
         self.directory = directory
         groups = _groups()
         assert groups is not None
-        self._group = groups / f"kvraft-{os.getpid()}-{machine_id}"
+        self.cgroup = groups / f"kvraft-{os.getpid()}-{machine_id}"
         self._init = 0
-        (directory / "machine-id").write_text(f"{machine_id}\n")
+        self._install(units)
+
+    def _install(self, units: Mapping[str, str]) -> None:
+        """Write the files of a new machine."""
+        directory = self.directory
+        (directory / "machine-id").write_text(f"{self.id}\n")
         (directory / "etc" / "system").mkdir(parents=True)
         (directory / "etc" / "journald.conf").write_text(_JOURNALD)
         for name, text in units.items():
@@ -112,6 +117,10 @@ class Machine:
             shutil.copy(_UNITS / name, directory / "lib")
         for name, text in _TARGETS.items():
             (directory / "lib" / f"{name}.target").write_text(text)
+
+    @property
+    def is_on(self) -> bool:
+        return self.cgroup.exists()
 
     @property
     def root(self) -> Path:
@@ -125,10 +134,10 @@ class Machine:
 
     def boot(self) -> None:
         """Switch it on; returns when systemd has started everything."""
-        _remove_stale(self._group.parent)
-        self._group.mkdir()
+        _remove_stale(self.cgroup.parent)
+        self.cgroup.mkdir()
         join = 'echo $$ >"$0/cgroup.procs"; exec "$@"'
-        command = ["sh", "-c", join, self._group, *self._boot_command()]
+        command = ["sh", "-c", join, self.cgroup, *self._boot_command()]
         with open(self.directory / "console", "wb") as console:
             self._process = subprocess.Popen(command, stdout=console, stderr=subprocess.STDOUT)
         try:
@@ -151,10 +160,12 @@ class Machine:
 
     def kill(self) -> None:
         """Cut the power; all of the machine's processes have exited when this returns."""
+        if not self.is_on:
+            return
         self._process.kill()  # and with it the machine's first process
         self._process.wait()
         (self.directory / "init").unlink(missing_ok=True)
-        wait_until(f"{self._group} is empty", lambda: _remove(self._group))
+        wait_until(f"{self.cgroup} is empty", lambda: _remove(self.cgroup))
 
     def command(self, *words: str) -> list[str]:
         """The command line that runs `words` inside. It dies with the process that runs it."""

@@ -36,7 +36,7 @@ SLOW_MARKERS = ("slow", "realetcd", "etcd35")  # these run only with --slow
 
 # The first row with a marker of the test decides.
 MARKERS = {
-    "release": {"release", "image"},
+    "release": {"release", "image", "hosts"},
     "nightly": {*SLOW_MARKERS, "v3clients", "patroni"},
     "ci": {"ci", "released", *PROGRAMS},
     "quick": {"quick"},
@@ -112,4 +112,6 @@ def missing_requirements() -> dict[str, str]:
         reasons["v3clients"] = "run them with `make v3-clients`"
     if "BUILD_IMAGE" not in os.environ:
         reasons["image"] = "run them with `make containers`"
+    if "BOOT_HOSTS" not in os.environ:
+        reasons["hosts"] = "run them with `make hosts`"
     return {marker: reason for marker, reason in reasons.items() if reason}

@@ -1,33 +1,59 @@
 # Boots a Debian whose PID 1 is systemd; see debian.py. Must run in new namespaces.
-# Arguments: the directory of the unpacked system, and an empty directory for the overlay.
+# Arguments: the unpacked system, the host's directory, the PID that holds the LAN's network
+# namespace, the host's number, and the command that starts systemd.
 set -e
-read -r init _ </proc/self/stat # the PID of this process on the host
-echo "$init" >"$2/init"
+system=$1 directory=$2 lan=$3 number=$4
+shift 4
+read -r init _ </proc/self/stat # the PID of this process outside
+echo "$init" >"$directory/init"
+
+# The MAC address survives a reboot, so the other hosts' ARP caches stay valid.
+nsenter --net --target "$lan" ip link add "h$number" up master lan type veth \
+    peer name eth0 address "$(printf 02:00:00:00:00:%02x "$number")" netns 1
+ip link set lo up
+ip link set eth0 up
+ip address add "10.0.0.$number/24" dev eth0
+ip route add default via 10.0.0.254
+# A new network namespace inherits this setting.
+echo 0 >/proc/sys/net/ipv4/ip_forward
 
 mount --make-rprivate /
-mkdir -p "$2/changes" "$2/work" "$2/root"
-mount -t overlay -o "lowerdir=$1,upperdir=$2/changes,workdir=$2/work" overlay "$2/root"
-cd "$2/root"
+cd "$directory"
+mkdir -p changes work root
+mount -t overlay -o "lowerdir=$system,upperdir=changes,workdir=work" overlay root
+# The layers of images are overlays too, which cannot be stored in an overlay.
+for store in docker containerd; do
+    [ -d root/var/lib/$store ] || continue
+    mkdir -p $store
+    mount --bind $store root/var/lib/$store
+done
+cd root
 mount -t proc proc proc
-mount -t sysfs sysfs sys
+mount -t sysfs -o ro sysfs sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
 mount -t tmpfs -o mode=755 dev dev
-for device in null zero full random urandom tty; do
-    : >dev/$device
-    mount --bind /dev/$device dev/$device
-done
-ln -s /proc/self/fd dev/fd
-mkdir dev/pts dev/shm
-mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
-ln -s pts/ptmx dev/ptmx
 mount -t tmpfs -o mode=755 run run
-ip link set lo up
-ip link add eth0 type veth peer name nobody # a network without other hosts
-ip address add 192.0.2.1/24 dev eth0
-ip link set eth0 up
-ip link set nobody up
-ip route add default via 192.0.2.2
+
+# The kernel is shared, and only its network settings belong to a namespace.
+mount --bind proc/sys proc/sys
+mount --bind proc/sys/net proc/sys/net
+mount -o remount,bind,ro proc/sys
+for place in proc/sysrq-trigger proc/irq proc/bus; do
+    [ ! -e $place ] || mount --bind -o ro $place $place
+done
+cat proc/sys/kernel/random/uuid >run/boot_id
+mount --bind -o ro run/boot_id proc/sys/kernel/random/boot_id
+
+mkdir dev/net dev/pts dev/shm
+cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
+mknod -m 666 dev/net/tun c 10 200
+mount -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 devpts dev/pts
+ln -s pts/ptmx dev/ptmx
+ln -s /proc/self/fd dev/fd
+
 pivot_root . mnt
+cd /
+hash -r
 umount -l mnt
-exec env -i container=kvraft PATH=/usr/sbin:/usr/bin:/sbin:/bin \
-    /usr/lib/systemd/systemd --system --log-target=console --show-status=no
+mount --make-rshared /
+exec "$@"

@@ -19,7 +19,7 @@ import pytest
 from jepsen_like.cluster.members import wait_until
 from tests.docs.shell import Terminal
 from tests.system.packaging import fleet_units
-from tests.system.packaging.debian import ROOT, Debian, apt, missing, package, unpacked
+from tests.system.packaging.debian import ROOT, Debian, Network, apt, missing, package, unpacked
 
 RESOURCE: Final = """\
 [template]
@@ -80,13 +80,13 @@ def newer(debian: Debian) -> str:
 @pytest.fixture
 def debian(tmp_path: Path) -> Iterator[Debian]:
     """A running Debian with the packages in /root."""
-    with Debian(unpacked(), tmp_path, "d" * 32) as machine:
+    with Network(tmp_path) as network:
+        [machine] = network.boot(unpacked())
         for name in ("kvraft", "kvraft-coreos-names"):
             made = package(name)
             assert made is not None
             shutil.copy(made, machine.root / "root" / f"{name}.deb")
         yield machine
-    shutil.rmtree(tmp_path)
 
 
 def state(debian: Debian, unit: str) -> str:
@@ -234,6 +234,7 @@ def test_services_keep_what_they_manage_through_an_upgrade_and_a_reboot(
     # Without fleetd, the next boot shows what the shutdown has left in the store.
     debian.do(f"systemctl disable {fleetd}")
     debian.reboot()
+    debian.wait_until_idle()
     assert "/object" not in debian.do("kvraftctl ls --recursive /_coreos.com/fleet/machines")
 
 

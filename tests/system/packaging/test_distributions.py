@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,16 @@ from jepsen_like.cluster import released
 from jepsen_like.cluster.members import wait_until
 from jepsen_like.environment import download_environment
 from tests.system.packaging import fleet_units
-from tests.system.packaging.debian import ROOT, SUITES, Debian, apt, missing, package, unpacked
+from tests.system.packaging.debian import (
+    ROOT,
+    SUITES,
+    Debian,
+    Network,
+    apt,
+    missing,
+    package,
+    unpacked,
+)
 
 NAME: Final = f"kvraft-{kvraft.__version__}-linux-{os.uname().machine}"
 ARCHIVE: Final = ROOT / "dist" / f"{NAME}.tar.gz"
@@ -61,15 +70,14 @@ pytestmark = [
 
 
 @contextmanager
-def booted(release: int, directory: Path, number: int = 0) -> Iterator[Debian]:
-    """A running Debian with the archive and the package in /root."""
-    directory.mkdir()
-    with Debian(unpacked(release), directory, f"{number + 1:032}") as machine:
-        assert machine.do("find /usr/bin /usr/lib -maxdepth 1 -name 'python*'") == ""
-        shutil.copy(ARCHIVE, machine.root / "root")
-        shutil.copy(package("kvraft"), machine.root / "root/kvraft.deb")
-        yield machine
-    shutil.rmtree(directory)
+def booted(release: int, directory: Path, count: int = 1) -> Iterator[list[Debian]]:
+    """Running hosts with the archive and the package in /root."""
+    with Network(directory) as network:
+        for machine in network.boot(unpacked(release), count):
+            assert machine.do("find /usr/bin /usr/lib -maxdepth 1 -name 'python*'") == ""
+            shutil.copy(ARCHIVE, machine.root / "root")
+            shutil.copy(package("kvraft"), machine.root / "root/kvraft.deb")
+        yield network.hosts
 
 
 def manual_steps() -> str:
@@ -79,24 +87,10 @@ def manual_steps() -> str:
     return "set -e; umask 077; cd /root\n" + steps.replace("x86_64", os.uname().machine)
 
 
-def connect(machines: list[Debian]) -> None:
-    """Give the machines the addresses 10.0.0.1 and so on, on one network."""
-    for machine in machines:
-        machine.do("ip link add lan type bridge")
-    for number, other in enumerate(machines[1:], 2):
-        machines[0].connect(other, f"link{number}")
-        for end in machines[0], other:
-            end.do(f"ip link set link{number} master lan up")
-    for number, machine in enumerate(machines, 1):
-        machine.do(f"ip address add 10.0.0.{number}/24 dev lan && ip link set lan up")
-
-
 @pytest.mark.parametrize("kind", ["archive", "package"])
 @pytest.mark.parametrize("release", SUITES)
 def test_cluster_with_tls_auth_a_backup_and_confd(tmp_path: Path, release: int, kind: str) -> None:
-    with ExitStack() as stack:
-        machines = [stack.enter_context(booted(release, tmp_path / f"m{n}", n)) for n in range(3)]
-        connect(machines)
+    with booted(release, tmp_path, 3) as machines:
         for machine in machines:
             machine.do(manual_steps() if kind == "archive" else apt("install ./kvraft.deb"))
         first = machines[0]
@@ -140,7 +134,7 @@ def test_cluster_with_tls_auth_a_backup_and_confd(tmp_path: Path, release: int, 
 
 def test_archive_runs_read_only_from_any_path_through_a_link_as_any_user(tmp_path: Path) -> None:
     home = "/srv/it's a $dir"
-    with booted(11, tmp_path / "machine") as debian:
+    with booted(11, tmp_path) as [debian]:
         debian.do(
             f"set -e; mkdir {shlex.quote(home)}; cd {shlex.quote(home)}; "
             f"tar -xf /root/{ARCHIVE.name} --strip-components 1; mount --bind -o ro . .; "
@@ -226,7 +220,7 @@ def package_of_0_6(directory: Path) -> Path:
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="0.6.0's package needs Python 3.11")
 def test_package_survives_the_upgrades_from_0_6_and_to_debian_13(tmp_path: Path) -> None:
     old = package_of_0_6(tmp_path / "source")
-    with booted(12, tmp_path / "machine") as debian:
+    with booted(12, tmp_path) as [debian]:
         shutil.copy(old, debian.root / "root/old.deb")
         debian.do(apt("install ./old.deb"))
         debian.do("echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/kvraft/kvraft.env")
