@@ -25,6 +25,8 @@ def set_up(network, release, *, sudo=False):
     if sudo:
         on_each(members, admit_only_sudo_user)
         admin.write("/root/.ssh/config", "User op\n")
+    for member in members:
+        log_in(admin, member)
     on_each(
         hosts,
         lambda host: paste(host, release.block(PAGE, "rsync curl" if host is admin else "on each")),
@@ -40,6 +42,11 @@ def set_up(network, release, *, sudo=False):
 
 def admit_only_sudo_user(host):
     host.do(_SUDO_USER)
+
+
+def log_in(admin, member):
+    """Accept the member's host key, so that SSH adds nothing to the output of later commands."""
+    admin.do(f"ssh {member.address} true")
 
 
 def wait_until_healthy(admin, count=3):
