@@ -8,7 +8,7 @@ the real-time check, that is strict serializability.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import Any, Final
 
@@ -34,13 +34,20 @@ from kvraft.core.mvcc.messages import (
 KV_METHODS: Final = ("Range", "Put", "DeleteRange", "Txn")
 
 
-def check(history: V3History, *, early_ns: int = 0, late_ns: int = NEVER) -> list[CheckResult]:
+def check(
+    history: V3History,
+    *,
+    early_ns: int = 0,
+    late_ns: int = NEVER,
+    on_missing_prev_kv: Callable[[], None] = lambda: None,
+) -> list[CheckResult]:
     """Run all checkers.
 
     A lease may expire `early_ns` before its TTL has passed, if clocks are faulty. Its keys must be
     gone from the last linearizable call if that began `late_ns` after the TTL had passed.
+    `on_missing_prev_kv` is called for each event whose `prev_kv` a compaction may have removed.
     """
-    checker = _Checker(history, early_ns, late_ns)
+    checker = _Checker(history, early_ns, late_ns, on_missing_prev_kv)
     if checker.revisions.last < checker.newest:
         text = f"no watch of all keys received revision {checker.revisions.last + 1}"
         return [CheckResult(Verdict.UNKNOWN, text, "v3 coverage")]
@@ -54,8 +61,15 @@ def check(history: V3History, *, early_ns: int = 0, late_ns: int = NEVER) -> lis
 
 
 class _Checker:
-    def __init__(self, history: V3History, early_ns: int, late_ns: int) -> None:
+    def __init__(
+        self,
+        history: V3History,
+        early_ns: int,
+        late_ns: int,
+        on_missing_prev_kv: Callable[[], None],
+    ) -> None:
         self._history, self._early_ns, self._late_ns = history, early_ns, late_ns
+        self._on_missing_prev_kv = on_missing_prev_kv
         self._calls = [call for call in history.calls if call.method in KV_METHODS]
         self._answered = [call for call in self._calls if call.response is not None]
         self._compactions = [c for c in history.calls if c.method == "Compact" and not c.error]
@@ -256,8 +270,10 @@ class _Checker:
             for event, record in zip(response.events, received, strict=True):
                 before = record.mod_revision - 1
                 old = self.revisions.get(record.key, before) if request.prev_kv else None
-                excused = event.prev_kv is None and old and self._may_be_compacted(before, at_ns)
-                if event != Event(_type(record), record, None if excused else old):
+                if event.prev_kv is None and old and self._may_be_compacted(before, at_ns):
+                    self._on_missing_prev_kv()
+                    old = None
+                if event != Event(_type(record), record, old):
                     raise Violation(f"an event has the wrong type or prev_kv: {where}: {event}")
             if unsent := self._matching(request, last + 1, response.header.revision):
                 raise Violation(f"a header runs ahead of events: {where}: {unsent}")

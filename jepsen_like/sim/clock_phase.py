@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
-from jepsen_like.sim.excuses import Excuse
+from jepsen_like.sim.excuses import Excuse, Skip
 from jepsen_like.sim.progress import IDLE_STAMP_NS, SETTLE_NS
 from jepsen_like.sim.replacement import Replacements
 from jepsen_like.sim.state_comparison import claimed_ns
@@ -68,6 +68,8 @@ class ClockCheck:
         self._wait_for_clocks()
         if self._has_key():
             self._check_expiration(self._end_ns())
+        else:
+            world.excuses.add(Skip.SECOND_EXPIRATION_CHECK)
 
         late_ns = outage_ns + late_limit_ns(config.tick_ns) + drift_ns(TTL_NS)
         budget_ns = written_ns + TTL_NS + late_ns - world.now_ns

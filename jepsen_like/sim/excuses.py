@@ -24,6 +24,12 @@ class Excuse(Enum):
     LEADER_WITH_TWO_FAULTS = "a leader with a hung disk and a broken link may block a majority"
     # This is "Activation" in docs/v3.md.
     V3_AWAITS_MEMBER = "v3 starts only after each absent member is started or removed"
+    # This is as in etcd.
+    PREV_KV_COMPACTED = "a v3 event lacks `prev_kv` if a compaction has removed that revision"
+    # This is "Special cases" in docs/auth.md.
+    STALE_PERMISSIONS = "a server that has missed the start of auth serves its old data to anyone"
+    # This is "After a loss of data" in docs/guarantees.md.
+    LOCK_AFTER_DATA_LOSS = "after a loss of data, tokens can repeat and holders can overlap"
     # These concern "TTLs and clocks" in docs/operations/failures.md.
     CLOCK_AHEAD_IN_OUTAGE = "after an outage, a wall clock that is ahead expires keys early"
     TOO_FEW_CLOCKS = "`expiration` follows the wall clocks only if most members run"
@@ -39,6 +45,8 @@ class Skip(Enum):
 
     ALL_MEMBERS_REMOVED = "no cluster is left for the liveness check or any later phase"
     CATCH_UP_WITHOUT_PRE_VOTE = "there is no observer, and a slow follower would start elections"
+    SECOND_EXPIRATION_CHECK = "the key has expired before the clocks have settled again"
+    FULL_DISK_AT_SOURCE = "no observer follows a member that the majority can spare"
 
 
 def print_excuses(runs: Counter[Excuse | Skip]) -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim.disk import Disk, DiskFiles
+from jepsen_like.sim.excuses import Skip
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
 from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, claimed_ns
@@ -168,6 +169,7 @@ class Replacements:
         followed = {observer.follows() for observer in self._cluster.observers.values()}
         sources = [member for member in self._members if member.number in followed]
         if len(self._members) < 3 or not sources:
+            self._world.excuses.add(Skip.FULL_DISK_AT_SOURCE)
             return
         source = self._rng.choice(sources)
         self._world.fault("disk of an observer's source filled", source.number)

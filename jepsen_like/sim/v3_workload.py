@@ -18,6 +18,7 @@ from jepsen_like.check import v3_checkers
 from jepsen_like.check.result import Verdict
 from jepsen_like.check.ttls import drift_ns
 from jepsen_like.check.v3_history import ALL_KEYS, Method, Watch
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.v3_service import V3Service, WatchStream
 from kvraft.core.mvcc import errors, messages, snapshot, validation
 from kvraft.core.mvcc.auth import ROOT, AuthStore
@@ -117,7 +118,9 @@ class V3Workload:
     def check(self) -> None:
         for watcher in self._watchers:
             watcher.finish()
-        results = v3_checkers.check(self.audit.history, early_ns=EARLY_NS)
+        excuse = partial(self.cluster.world.excuses.add, Excuse.PREV_KV_COMPACTED)
+        history = self.audit.history
+        results = v3_checkers.check(history, early_ns=EARLY_NS, on_missing_prev_kv=excuse)
         if failed := [result for result in results if result.verdict is not Verdict.PASSED]:
             raise Violation("; ".join(f"{result.checker}: {result.text}" for result in failed))
 

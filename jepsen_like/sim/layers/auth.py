@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.layers.hosts import HOST, Network, simulated, slow_disk
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.client import Client
@@ -237,15 +238,18 @@ class AuthSim:
         index = _RAFT_INDEX.search(response)
         precedes_auth = index is None or int(index[1]) < self.auth_index
         who = f"{request} at {host.name} with {f'the {password}' if password else 'no'} password"
+        reveals, misses_key = values and password != PASSWORD, follows and status == "404"
         if request in WRITES:
             if status.startswith("2"):
                 self.fail(f"{who} has changed a protected key")
         elif host.is_stale and precedes_auth and "quorum" not in request:
             if password != PASSWORD and (later := set(values) & self.is_acknowledged.keys()):
                 self.fail(f"{who} has received {min(later)}, which was written under auth")
-        elif values and password != PASSWORD:
+            elif reveals or misses_key:
+                self.run.excuses.add(Excuse.STALE_PERMISSIONS)
+        elif reveals:
             self.fail(f"{who} has received the protected value {values[0]}")
-        elif follows and status == "404":
+        elif misses_key:
             self.fail(f"{who} has not found an existing key, although the member had a leader")
 
     async def keep_requesting(self) -> None:

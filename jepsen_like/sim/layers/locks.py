@@ -16,6 +16,7 @@ from itertools import combinations
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.layers.fakes import Link, RestorableKeys, cut_links
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun, wait_until_valid
 from kvraft.client.claim import Claim, outranks_none
@@ -135,14 +136,18 @@ class LocksSim:
     def taken(self, contender: Contender) -> None:
         fence = contender.recipe.fencing_index
         self.run.log(f"{contender.name} begins with fence {fence}")
-        # "After a loss of data" in docs/guarantees.md: tokens can repeat, and holders can overlap.
-        if not self.has_lost_data:
-            if others := [one.name for one in self.contenders if one != contender and one.holds]:
-                self.problems.append(f"{contender.name} acquired what {others} still hold")
-            if fence <= self._fence:
-                self.problems.append(f"{contender.name} has fence {fence} after {self._fence}")
+        if others := [one.name for one in self.contenders if one != contender and one.holds]:
+            self._fail_unless_data_lost(f"{contender.name} acquired what {others} still hold")
+        if fence <= self._fence:
+            self._fail_unless_data_lost(f"{contender.name} has fence {fence} after {self._fence}")
         self._fence, self.taken_s = fence, now()
         self._check_ttl(contender)
+
+    def _fail_unless_data_lost(self, problem: str) -> None:
+        if self.has_lost_data:
+            self.run.excuses.add(Excuse.LOCK_AFTER_DATA_LOSS)
+        else:
+            self.problems.append(problem)
 
     def _check_ttl(self, holder: Contender) -> None:
         """If the holder dies now, its key must expire within its TTL."""
@@ -159,8 +164,8 @@ class LocksSim:
         last = 0
         async for leader in Election(self.observer, "boss", clock=now).observe():
             if leader is not None:
-                if leader.fencing_index <= last and not self.has_lost_data:
-                    self.problems.append(f"{leader} was announced after the leader {last}")
+                if leader.fencing_index <= last:
+                    self._fail_unless_data_lost(f"{leader} was announced after the leader {last}")
                 last = leader.fencing_index
 
     async def kill(self, place: int) -> None:

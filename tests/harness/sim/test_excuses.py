@@ -10,7 +10,7 @@ from jepsen_like.sim.config import MIXED_FAULTS
 from jepsen_like.sim.excuses import Skip
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
-from tests.harness.sim.support import QUIET
+from tests.harness.sim.support import QUIET, run_that_reaches
 
 SHORT = QUIET._replace(safety_ms=1500, clients=1)
 
@@ -24,6 +24,21 @@ def test_summary_counts_a_skipped_phase(capsys):
     summary = " ".join(capsys.readouterr().out.split())
     assert "runs with an excuse: none" in summary
     assert f"catch up without pre vote 2 {Skip.CATCH_UP_WITHOUT_PRE_VOTE.value}" in summary
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("skip", "shape"),
+    [
+        (Skip.FULL_DISK_AT_SOURCE, {"members": 1, "observers": 1, "replacements": 1}),
+        (
+            Skip.SECOND_EXPIRATION_CHECK,
+            {"tick_ms": 600, "clock_fault": "a step back", "clock_event": "a failover"},
+        ),
+    ],
+)
+def test_run_names_a_skipped_check(skip, shape):
+    run_that_reaches(lambda _, result: skip in result.excuses, SHORT._replace(**shape))
 
 
 @pytest.mark.ci

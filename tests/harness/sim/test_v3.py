@@ -16,6 +16,7 @@ from jepsen_like.mutants.situations import at
 from jepsen_like.mutants.v3 import EARLY_SNAPSHOT
 from jepsen_like.sim.command import Total
 from jepsen_like.sim.config import SimConfig
+from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.run import Run, prepared_run
 from kvraft.core.mvcc.messages import PutRequest, PutResponse, header_at
 from tests.harness.sim.support import SEARCHED_SEEDS, run_that_reaches
@@ -39,6 +40,14 @@ def test_a_run_passes_and_exercises_every_feature() -> None:
         lambda _, result: result.faults.keys() >= features and result.counts["v3 revisions"] > 30,
         CONFIG,
     )
+
+
+def test_summary_counts_a_prev_kv_that_a_compaction_has_removed(capsys):
+    _, result = run_that_reaches(lambda _, one: Excuse.PREV_KV_COMPACTED in one.excuses, CONFIG)
+    total = Total()
+    total.add(result)
+    total.print_summary()
+    assert "prev kv compacted 1 " in " ".join(capsys.readouterr().out.split())
 
 
 def test_operator_adds_and_promotes_learners() -> None:

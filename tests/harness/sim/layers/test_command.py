@@ -17,6 +17,7 @@ from jepsen_like.sim.layers import fleet
 from jepsen_like.sim.layers.command import LAYERS, layer_of_seed, run_layer
 from jepsen_like.sim.layers.fakes import FakeBackend
 from jepsen_like.sim.layers.run import LayerRun
+from tests.harness.sim.support import SEARCHED_SEEDS
 
 SHOWN = (
     "from jepsen_like.sim.layers.command import run_layer;"
@@ -84,6 +85,17 @@ def test_a_failure_prints_its_log_and_the_command_that_repeats_it(
     assert "again: python -m jepsen_like sim-layers --seed 8 --layer fleet" in output
     assert "2 runs (2 fleet), 2 failed [7, 8]" in output
     assert "did no work during the faults: 2" in output
+
+
+@pytest.mark.parametrize(
+    ("layer", "name"), [("auth", "stale permissions"), ("locks", "lock after data loss")]
+)
+def test_summary_counts_an_excuse(
+    layer: str, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    seed = next(seed for seed in SEARCHED_SEEDS if run_layer(layer, seed).excuses)
+    assert main(["sim-layers", "--layer", layer, "--seed", str(seed), "--jobs", "1"]) == 0
+    assert f"runs with an excuse: {name} 1 " in " ".join(capsys.readouterr().out.split())
 
 
 def test_a_single_seed_prints_its_log(capsys: pytest.CaptureFixture[str]) -> None:
