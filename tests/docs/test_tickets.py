@@ -1,6 +1,7 @@
 """The example docs/examples/tickets.py, in real processes and with the steps of its guide."""
 
 import json
+import ssl
 import subprocess
 import sys
 import urllib.error
@@ -11,8 +12,7 @@ import pytest
 
 import kvraft
 from jepsen_like.cluster.members import free_ports, wait_until
-from tests.docs.runner import ROOT
-from tests.server.transport.authority import Authority
+from tests.docs.runner import ROOT, block_with
 
 TIMEOUT_S = 120  # on a busy machine
 
@@ -22,15 +22,19 @@ class Service:
 
     def __init__(self, directory, stack):
         self._directory, self._stack = directory, stack
-        self.members = Authority(directory, "members-ca")
-        self.client_tls = self.members.context(Authority(directory, "clients-ca").issue("client"))
-        self.member_tls = self.members.context(self.members.issue("operator"))
+        (directory / "certs.sh").write_text(block_with("tls.md", "new_ca() {"))
+        certify, _ = block_with("guide/embedding.md", ". ./certs.sh").split("\n\n")
+        subprocess.run(["sh", "-ec", certify], cwd=directory, check=True)
+        self.client_tls, self.member_tls = self.context("client"), self.context("a")
         self.ports = {name: free_ports(3) for name in "abcd"}
         self.processes = {}
-        for name in self.ports:
-            files = self.members.issue(name)
-            (directory / files.cert_file).rename(directory / f"{name}.pem")
-            (directory / files.key_file).rename(directory / f"{name}.key")
+
+    def context(self, name=None):
+        """Trust the members, and present the certificate of `name`, if there is one."""
+        context = ssl.create_default_context(cafile=self._directory / "members-ca.pem")
+        if name:
+            context.load_cert_chain(*(self._directory / f"{name}.{end}" for end in ("pem", "key")))
+        return context
 
     def urls(self, name):
         """The service URL, the client URL and the peer URL."""
@@ -83,7 +87,7 @@ def test_service_survives_a_leader_kill_a_new_member_and_a_loss_of_quorum(tmp_pa
 
         service_url, client_url, peer_url = service.urls("a")
         for url, tls in (
-            (f"{service_url}/tickets", service.members.context()),
+            (f"{service_url}/tickets", service.context()),
             (f"{client_url}/version", service.client_tls),
             (f"{peer_url}/version", service.client_tls),
         ):

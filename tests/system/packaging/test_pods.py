@@ -117,7 +117,7 @@ def installation(kubernetes: tuple[Shell, str]) -> Iterator[Installation]:
     made.edit("kustomization.yaml", "newName: kvraft.invalid/kvraft", f"newName: {name}")
     made.edit("kustomization.yaml", "newTag: build-1", f'newTag: "{tag}"')
     made.edit("recovery.yaml", "kvraft.invalid/kvraft", image)
-    shell.do(f"kubectl create namespace {NAME}")
+    shell.do(manual("kubectl create namespace"))
     try:
         shell.do(f"kubectl label namespace {NAME} pod-security.kubernetes.io/enforce=restricted")
         made.apply()
