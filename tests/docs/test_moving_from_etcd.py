@@ -1,4 +1,7 @@
-"""The migration guide works as written, there and back, with TLS and both kinds of auth."""
+"""The migration guide works as written, there and back, if etcd has directories of its own.
+
+tests/system/hosts/test_moving.py covers the default directories, and what systemd does.
+"""
 
 import re
 
@@ -98,9 +101,7 @@ def leave_default_directories(site, start):
         machine.kill()
 
 
-@pytest.mark.parametrize(
-    ("has_wal_dir", "data_dir"), [(False, None), (True, None), (False, "srv/etcd")]
-)
+@pytest.mark.parametrize(("has_wal_dir", "data_dir"), [(True, None), (False, "srv/etcd")])
 def test_three_members_move_to_kvraft_and_back(site, has_wal_dir, data_dir):
     blocks = markdown.parse(PAGE.read_text()).blocks
     find, prepare, mark, *steps = (one.text for one in blocks if one.language == "sh")
