@@ -47,8 +47,8 @@ def test_an_early_docker_run_waits_for_the_subnet(network, release):
     host.reboot()
     host.wait_for("systemctl show -P SubState kvraft-flanneld | grep -x start")
     host.do("systemd-run sh -c 'docker run --rm busybox ip address >/root/output'")
-    # The client's connection is in the socket's queue.
-    host.wait_for("ss -Hxl src /run/docker.sock | grep -E 'LISTEN +[1-9]'")
+    # The client gives up its first connection after two seconds, and then waits on a second one.
+    host.wait_for("ss -Hxl src /run/docker.sock | grep -E 'LISTEN +[2-9]'")
     host.do("systemctl start kvraft")
     host.wait_for("grep 'inet 10.5.' output", overlay.REPAIR_TIMEOUT_S)
 
