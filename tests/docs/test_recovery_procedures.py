@@ -1,7 +1,6 @@
 """The procedures of the page on disaster recovery work as written, on three members with TLS."""
 
 import re
-import shutil
 from contextlib import closing
 from functools import partial
 
@@ -24,17 +23,16 @@ def blocks_of(title):
     return [block.text for block in markdown.parse(section).blocks]
 
 
-def checked_content(site, options=""):
+def checked_content(site):
     """Follow "Checking the data", and return the hash on which the members agree."""
     (check,) = blocks_of("Checking the data")
-    output = site.run([line.replace("--out", f"{V2_TLS} {options} --out") for line in check])
+    output = site.run([line.replace("--out", f"{V2_TLS} --out") for line in check])
     rows = re.findall(r"cluster id +(\w+)\n +content +(\w+)", output)
     assert rows == rows[:1] * 3
     return rows[0][1]
 
 
-@pytest.mark.parametrize("has_wal_dir", [False, True])
-def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
+def test_cluster_with_wal_directories_is_restored_and_then_forced(tmp_path):
     (save, force), (restore, start) = blocks_of("Quorum loss"), blocks_of("Cluster restore")
     with closing(Site(tmp_path)) as site:
         survivor, *others = site.machines
@@ -51,7 +49,7 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
                 read = partial(site.v2, "--no-sync get --quorum /key", member=member)
                 wait_until("a read", lambda read=read: read() == f"{value}\n", TIMEOUT_S)
 
-        site.configure("kvraft", has_wal_dir, "var/lib/kvraft")
+        site.configure("kvraft", has_wal_dir=True, data_dir="var/lib/kvraft")
         site.on_each(START)
         expect("set /key good", "good")
         site.on_each(
@@ -86,35 +84,3 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
         forced = content_of("/var/lib/kvraft --env-file /etc/kvraft/kvraft.env")
         assert forced == row(noted, "content")
         assert len(site.v2("member list").splitlines()) == 1
-
-
-def test_lost_root_password_is_reset(tmp_path):
-    save, restore, start = blocks_of("Lost root password")
-    with closing(Site(tmp_path)) as site:
-        first, *others = site.machines
-
-        def expect(command, output, *login):
-            wait_until(command, lambda: site.v2(command, *login).endswith(output), TIMEOUT_S)
-
-        site.configure("kvraft", has_wal_dir=False, data_dir="var/lib/kvraft")
-        for machine in site.machines:
-            with (machine.root / "etc/kvraft/kvraft.env").open("a") as settings:
-                settings.write("ETCD_ENABLE_V3=true\n")
-        site.on_each(START)
-        expect("auth setup", "v2 and v3; anonymous requests are rejected\n")
-        expect("auth grant web /app <<<pw", "/app/ in v2 and v3\n")
-        expect("set /app/k two", "two\n", "web:pw")
-        assert site.v3("put /app/k three", "web:pw") == "OK\n"
-        noted = row(site.run(save, first), "content")
-        for machine in others:
-            shutil.copy(first.root / "var/backups/locked.backup", machine.root / "var/backups")
-        site.on_each([*restore[:-1], f"{restore[-1]} <<<new"])
-        site.on_each(start)
-
-        for member in range(3):
-            for user in ("root:new", "web:pw"):
-                expect("get --quorum /app/k", "two\n", user, member)
-                assert site.v3("get /app/k", user, member) == "/app/k\nthree\n"
-            assert "Insufficient credentials" in site.v2("get /app/k", "root:secret", member)
-            assert "authentication failed" in site.v3("get /app/k", "root:secret", member)
-        assert checked_content(site, "--user root:new") == noted

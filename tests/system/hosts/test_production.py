@@ -317,7 +317,7 @@ def move_data_out_of_sandbox(release, member):
     member.do("systemctl stop kvraft; mv /var/lib/kvraft /srv/data")
     member.do("echo ETCD_DATA_DIR=/srv/data >>/etc/kvraft/kvraft.env; ! systemctl start kvraft")
     log = release.span(OPERATING, "-p crit")
-    paste(member, f"{log} | tail -1 | grep 'Read-only file system'", repeat=True)
+    paste(member, f"{log} | tail -1 | grep 'read-only file system'", repeat=True)
     drop_in = "[Service]\nReadWritePaths=/srv/data\n"
     member.do("systemctl edit --stdin kvraft", drop_in)
 
