@@ -31,6 +31,7 @@ from kvraft.layers.cloudinit.plan import (
 from kvraft.layers.cloudinit.validator import Finding
 from kvraft.layers.fleet.model import LAB_VARIABLE
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
+from kvraft.lib.program import notify
 from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpRequested, flags_of
 from kvraft.lib.quoting import escape_controls
 
@@ -109,8 +110,11 @@ def main(argv: list[str] | None = None) -> None:
     settings = parse_flags(sys.argv[1:] if argv is None else argv)
     if isinstance(settings, Exit):
         settings.exit()
+    environ = dict(os.environ)
+    # Otherwise each `systemctl` would report its own exit status to systemd.
+    os.environ.pop("NOTIFY_SOCKET", None)
     try:
-        sys.exit(run(settings, os.environ))
+        sys.exit(run(settings, environ))
     except BadDocument as error:
         _print_error(f"{settings.from_file}: {error}; nothing was changed")
         sys.exit(0 if settings.ignore_failure else 1)
@@ -158,8 +162,20 @@ def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
         if not tree.is_this_host and any(isinstance(step, RunCommand) for step in todo):
             _print_error(str(NotApplied("the `run` steps: commands are skipped with --root")))
         return 1 if _report_obstacles(text, todo, tree) else 0
-    executor.apply(todo, tree, _print)
+    commands = [step for step in todo if isinstance(step, RunCommand) and step.is_for_unit]
+    executor.apply([step for step in todo if step not in commands], tree, _print)
+    _report_ready(environ)
+    executor.apply(commands, tree, _print)
     return 0
+
+
+def _report_ready(environ: Mapping[str, str]) -> None:
+    """Tell systemd that the settings are written, so that it starts the services that wait."""
+    if path := environ.get("NOTIFY_SOCKET"):
+        try:
+            notify.report_ready(path)
+        except OSError as error:
+            _print_error(f"{validator.WARNING}: cannot notify systemd: {error}")
 
 
 def _report_obstacles(text: str, steps: Sequence[Step], tree: RootDirectory) -> bool:

@@ -112,6 +112,8 @@ class RunCommand(NamedTuple):
 
     argv: tuple[str, ...]
     text: str = ""  # for its standard input
+    # True for a unit's `command`. These come last, and may wait for other hosts.
+    is_for_unit: bool = False
 
     def __str__(self) -> str:
         return f"run {shlex.join(self.argv)}"
@@ -176,7 +178,8 @@ def unit_steps(units: Sequence[Unit]) -> Iterator[Step]:
         yield _systemctl("restart", "systemd-networkd.service")
     for unit in units:
         if unit.command and not unit.is_for_networkd():
-            yield _systemctl(_SYSTEMCTL_VERBS.get(unit.command, unit.command), unit.name)
+            verb = _SYSTEMCTL_VERBS.get(unit.command, unit.command)
+            yield RunCommand(("systemctl", verb, unit.name), is_for_unit=True)
 
 
 def _file_steps(unit: Unit) -> Iterator[Write]:

@@ -112,6 +112,13 @@ class Notifier:
             del self._unsent[kind]
 
 
+def report_ready(path: str) -> None:
+    """Report readiness without an event loop, and wait while the socket is full. Raises OSError."""
+    with _connect(path) as sock:
+        sock.setblocking(True)
+        sock.send(b"READY=1")
+
+
 def _connect(path: str) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:

@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import re
+import socket
 import struct
 import subprocess
 import sys
@@ -19,6 +20,7 @@ import pytest
 
 from kvraft.layers.cloudinit.cloud_config import address_variables, substitute, update_assignments
 from kvraft.layers.cloudinit.main import main
+from kvraft.layers.fleet.model import LAB_VARIABLE
 from tests.support import restrictions
 
 GUIDE = Path(__file__).with_name("guide.yml")
@@ -818,3 +820,23 @@ def test_unmasking_removes_only_masks(tmp_path):
 def test_only_an_empty_root_warns_that_it_means_this_machine(root, capsys):
     assert run("--from-file", GUIDE, "--root", root, "--dry-run") == 0
     assert ("which means this machine" in capsys.readouterr().err) == (not root)
+
+
+def test_systemd_is_notified_after_the_reload_and_before_the_units_commands(tmp_path, monkeypatch):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(path := str(tmp_path / "notify"))
+        systemd.setblocking(False)
+
+        def send_verb(argv, **_):
+            assert "NOTIFY_SOCKET" not in os.environ
+            systemd.sendto(argv[1].encode(), path)
+            return subprocess.CompletedProcess(argv, 0)
+
+        monkeypatch.setattr(subprocess, "run", send_verb)
+        monkeypatch.setenv("NOTIFY_SOCKET", path)
+        monkeypatch.setenv(LAB_VARIABLE, str(tmp_path / "root"))
+        document = tmp_path / "document"
+        units = "[{name: etcd2.service, command: start}]"
+        document.write_text(f"#cloud-config\ncoreos: {{etcd2: {{name: a}}, units: {units}}}\n")
+        assert run("--from-file", document) == 0
+        assert [systemd.recv(99) for _ in range(3)] == [b"daemon-reload", b"READY=1", b"start"]

@@ -1,6 +1,6 @@
 """A host that a cloud-config sets up, and the unit that applies the document at boot."""
 
-from tests.system.hosts import coreos
+from tests.system.hosts import coreos, overlay
 from tests.system.hosts.coreos import state
 from tests.system.hosts.manual import paste
 
@@ -15,6 +15,13 @@ resize_rootfs: false
     "/var/lib/cloud/seed/nocloud/meta-data": "instance-id: one\n",
     "/var/lib/cloud/seed/nocloud/user-data": "#cloud-config\nruncmd: [touch /run/finished]\n",
 }
+EARLY_DOCUMENT = """\
+#cloud-config
+coreos:
+  etcd2: {name: early}
+  flannel: {ip_masq: true}
+  units: [{name: etcd2.service, command: start}]
+"""
 
 
 def host_with_document(network, release):
@@ -40,6 +47,27 @@ def test_a_host_returns_after_a_reboot(network, release):
     assert state(host, "etcd2") == ["active"]
     assert host.do("etcdctl get /greeting") == "hello\n"
     assert "ETCD_ADVERTISE_CLIENT_URLS=http://10.0.0.1:2379" in host.systemctl("show", "etcd2")
+
+
+def test_services_that_start_early_wait_for_their_settings(network, release):
+    host = coreos.lone_host(network, release)
+    host.write("cloud-config.yml", EARLY_DOCUMENT)
+    coreos.apply_at_every_boot(host, release)
+    host.do("systemctl enable --now etcd2")
+    overlay.set_backend(host, "vxlan")
+    # Docker is enabled, and this drop-in makes it start flanneld.
+    host.write(overlay.DROP_IN, overlay.drop_in(release).replace("kvraft-flanneld", "flanneld"))
+    # Without the ordering, this delay would let both services win the race.
+    slow = "[Service]\nExecStartPre=sleep 3\n"
+    host.write("/etc/systemd/system/kvraft-cloudinit.service.d/slow.conf", slow)
+    host.reboot()
+    overlay.wait_for_docker(host)
+    host.do("grep FLANNEL_IPMASQ=true /run/flannel/subnet.env")
+    host.do("grep -z ETCD_NAME=early /proc/$(systemctl show -P MainPID etcd2)/environ")
+    assert "notification message" not in host.journal("kvraft-cloudinit")
+
+    host.do("echo '  bad: [' >>/usr/share/oem/cloud-config.yml")
+    assert host.run(release.span("cloud-config", "restart kvraft-cloudinit"))[0] == 1
 
 
 def test_the_address_reaches_the_member_through_sudo(network, release):
