@@ -613,7 +613,7 @@ install-hosts: $(READY)
 # RELEASE=0.16.0 tests the packages and pages of that release instead.
 test-hosts: $(READY)
 	@echo "--- pytest on booted hosts"
-	@BOOT_HOSTS=$(RELEASE) $(BIN)/pytest -v -n $(CORES) --dist worksteal -m hosts $(RESUME) \
+	@BOOT_HOSTS=$(RELEASE) $(BIN)/pytest -v -n $(JOBS) --dist worksteal -m hosts $(RESUME) \
 	    $(or $(ARGS),tests/system/hosts)
 
 # All release files, each with a smoke test: the source archive, the wheels, the archive for Linux

@@ -61,6 +61,7 @@ def set_up(servers, admin, release):
     password = re.search(r"^  password: (\S+)", sample, re.MULTILINE)[1]
     on_each(servers, lambda host: paste(host, release.block(PAGE, "apt install")))
     paste(admin, release.block(PAGE, "auth grant"), f"{password}\n")
+    paste(admin, release.block(PAGE, "rsync -a"))
     for host in servers:
         host.write(CONFIG, settings_for(host, sample))
         paste(host, release.block(PAGE, "enable --now patroni"))
@@ -87,7 +88,7 @@ def test_the_settings_initialize_a_database(network, release):
     assert sql(host, "SHOW server_encoding") == "UTF8"
 
 
-def test_rows_survive_an_upgrade_a_reboot_a_crash_and_a_power_cycle(network, release, previous):
+def test_rows_survive_a_renewal_an_upgrade_and_failures(network, release, previous):
     members, admin = production.set_up(network, previous)
     servers = members[:2]
     set_up(servers, admin, release)
@@ -95,6 +96,9 @@ def test_rows_survive_an_upgrade_a_reboot_a_crash_and_a_power_cycle(network, rel
     leader, _ = add_row(servers, 1)
     assert "streaming" in paste(leader, release.span(PAGE, "config.yml list"))
 
+    # Patroni reads the new files when the upgrade makes it reconnect.
+    paste(admin, release.block("guide/operating", "--renew"))
+    paste(admin, release.block(PAGE, "rsync -a"))
     # A demotion would restart PostgreSQL.
     started = sql(leader, "SELECT pg_postmaster_start_time()")
     release.copy_packages(*members)
