@@ -8,14 +8,10 @@ rewrites it if it is lost.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
 import re
-import socket
-import struct
 from collections.abc import Callable
 from contextlib import suppress
-from ipaddress import IPv4Address
 from typing import Final
 
 from kvraft.client.errors import ClientError
@@ -26,6 +22,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import encode_machine
 from kvraft.layers.fleet.registry_cache import RETRY_S
+from kvraft.lib.net.interfaces import interface_address
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
@@ -40,9 +37,6 @@ _ID_PATTERN: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")
 _MISSING_ID_ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
 _ROUTE_TABLE_FILE: Final = "/proc/net/route"
 _RTF_UP: Final = 1  # from linux/route.h
-_SIOCGIFADDR: Final = 0x8915  # gets an interface's address, see netdevice(7)
-# In struct ifreq, the IPv4 address follows the 16-byte name, the family and the port.
-_ADDRESS_OFFSET: Final = 20
 
 _log = logger("fleet")
 
@@ -84,13 +78,11 @@ def local_address() -> str:
     """Return the default interface's IPv4 address if others can reach it; "" otherwise."""
     try:
         with open(_ROUTE_TABLE_FILE, encoding="ascii") as file:
-            device = default_device(file.read())
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-            result = fcntl.ioctl(any_socket, _SIOCGIFADDR, struct.pack("256s", device.encode()))
+            address = interface_address(default_device(file.read()))
     except OSError:
-        # The route table is missing, or there is no default interface with an address.
         return ""
-    address = IPv4Address(result[_ADDRESS_OFFSET : _ADDRESS_OFFSET + 4])
+    if address is None:
+        return ""
     unusable = address.is_loopback or address.is_link_local or address.is_multicast
     return "" if unusable else str(address)
 

@@ -56,6 +56,18 @@ def test_containers_of_docker_28_reach_each_other_but_the_lan_does_not(network, 
     assert_closed(machine, hosts[1], [hosts[1]])
 
 
+def test_the_first_container_of_docker_28_needs_no_repair(network, release):
+    first, second = hosts = overlay.install(network, release, 2, docker=28)
+    overlay.start_flannel(hosts)
+    for host in hosts:
+        overlay.move_dockerd(host)
+        overlay.restart_docker(host, overlay.drop_in(release))
+    overlay.wait_for_repair(first)
+    first.do("systemctl stop kvraft-flanneld")
+    on_each(hosts, overlay.serve)
+    wait_for_response(first, web(second), IN_CONTAINER)
+
+
 def test_icc_and_the_operators_rules_hold_and_cleanup_removes_the_exemptions(network, release):
     first, second = hosts = overlay.overlay(network, release, docker=28, backend="host-gw")
     second.write("/etc/docker/daemon.json", '{"icc": false}')
