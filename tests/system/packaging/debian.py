@@ -59,7 +59,8 @@ ip link add lan address 02:00:00:00:00:fe up type bridge
 ip address add 10.0.0.254/24 dev lan
 echo 1 >/proc/sys/net/ipv4/ip_forward
 echo ready
-exec cat
+cat
+rm -rf h[0-9]*
 """
 _PROBE: Final = """
 ip link add lan type bridge
@@ -151,12 +152,16 @@ class Network:
     def __enter__(self) -> Self:
         with ExitStack() as stack:
             command = ["unshare", "--net", "sh", "-ec", _LAN]
-            # The namespace lasts until this input closes, so Ctrl-C must not end its process.
-            self.gateway = stack.enter_context(
-                subprocess.Popen(
-                    command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-                )
+            # It deletes the disks once its input closes. In its own session, it finishes that
+            # even if Ctrl-C interrupts this process twice.
+            self.gateway = subprocess.Popen(
+                command,
+                cwd=self.directory,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                start_new_session=True,
             )
+            stack.callback(self.gateway.communicate)
             assert self.gateway.stdout.readline() == b"ready\n"
             self._stack = stack.pop_all()
         return self
@@ -168,7 +173,6 @@ class Network:
         """Add hosts with the next addresses, from 10.0.0.1 on, and wait until they have booted."""
         for _ in range(count):
             host = Debian(system, self, len(self.hosts) + 1)
-            self._stack.callback(shutil.rmtree, host.directory)
             self._stack.callback(host.kill)
             self.hosts.append(host)
             host.boot()
