@@ -97,6 +97,10 @@ def paste(host, block, stdin="", *, repeat=False):
     return "".join(_check(host, *command, stdin, repeat) for command in commands)
 
 
+def paste_on_each(hosts, block, stdin=""):
+    return on_each(hosts, lambda host: paste(host, block, stdin))
+
+
 def _check(host, command, expected, stdin, repeat):
     output = ""
 

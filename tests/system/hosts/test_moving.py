@@ -3,7 +3,7 @@
 import re
 
 from tests.system.hosts import systems
-from tests.system.hosts.manual import enter, on_each, paste
+from tests.system.hosts.manual import enter, on_each, paste, paste_on_each
 
 PAGE = "guide/moving-from-etcd"
 REFERENCE = "operations/moving-from-etcd"
@@ -79,10 +79,6 @@ def etcd_cluster(network, release, count=3):
     on_each(hosts, lambda host: host.do("systemctl start etcd"))
     hosts[0].do(_CLIENT + _FILL)
     return hosts
-
-
-def paste_on_each(hosts, block):
-    return on_each(hosts, lambda host: paste(host, block))
 
 
 def client(hosts, script):

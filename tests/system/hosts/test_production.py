@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from tests.docs import markdown
 from tests.support.admin import row
-from tests.system.hosts.manual import on_each, paste
+from tests.system.hosts.manual import paste, paste_on_each
 from tests.system.hosts.production import WEB_PASSWORD, log_in, set_up, wait_until_healthy
 
 OPERATING, BACKUP, UNDO = "guide/operating", "operations/backup", "guide/undo"
@@ -53,10 +53,6 @@ def adapted(block, member):
     """A block that the page shows for infra1, for this member."""
     text = "\n".join(block.text).replace("infra1", name_of(member))
     return replace(block, text=text.replace("10.0.0.2", member.address).splitlines())
-
-
-def paste_on_each(members, block, stdin=""):
-    return on_each(members, lambda member: paste(member, block, stdin))
 
 
 def leader_of(members, admin):
