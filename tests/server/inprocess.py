@@ -98,7 +98,7 @@ class Running:
             max_snapshots=5,
             max_wals=5,
             make_queue=ThreadQueue,
-            make_log_queue=ThreadQueue,
+            make_log_queue=cluster.make_log_queue,
             log_clock=cluster.log_clock,
             v3=cluster.v3,
         )
@@ -155,6 +155,7 @@ class Cluster:
         self.directory = directory
         self.log_clock = log_clock
         self.v3: V3Config = changes.pop("v3", V3Config())
+        self.make_log_queue = changes.pop("make_log_queue", ThreadQueue)
         self.settings = ReplicaSettings(
             name="",
             client_urls=("http://127.0.0.1:1",),
