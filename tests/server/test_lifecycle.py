@@ -11,8 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from kvraft.core.mvcc.messages import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from kvraft.server import lifecycle
 from kvraft.server.lifecycle import GarbageCollector
+from tests.core.replica.replicas import led_by_one, submit
 from tests.support.loops import until
 
 
@@ -42,6 +44,27 @@ async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.M
         collector.stop()
         gc.unfreeze()
     assert gc.isenabled()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("threshold", "is_collected"), [(100, True), (1 << 30, False)])
+async def test_a_large_deletion_does_not_wait_for_the_timer(monkeypatch, threshold, is_collected):
+    monkeypatch.setattr(lifecycle, "GC_THRESHOLD_OBJECTS", threshold)
+    cluster = led_by_one(1, enable_v3=True)
+    puts = [RequestOp(None, PutRequest(b"%04d" % number)) for number in range(1000)]
+    submit(cluster, 1, txn=TxnRequest(success=puts))
+    cluster.settle()
+    gc.disable()
+    collector = GarbageCollector(replica=cluster[1])
+    collector.start()
+    try:
+        garbage = weakref.ref(Cycle())
+        submit(cluster, 1, delete_range=DeleteRangeRequest(b"\0", b"\0"))
+        cluster.settle()
+        assert (garbage() is None) == is_collected
+    finally:
+        collector.stop()
+        gc.unfreeze()
 
 
 @pytest.mark.asyncio
