@@ -10,6 +10,9 @@ LISTING_COST_US: Final = 1000
 # Encoding a v2 response is charged to the loop's budget at this rate, which is about the speed of
 # escaping binary values.
 JSON_BYTES_PER_US: Final = 80
+# Work that may close a connection is charged this much to the loop's budget, since thousands may
+# close at once.
+CLOSE_COST_US: Final = 100
 # A large directory is read in slices of up to this many nodes, which take under 1 ms each.
 VIEW_SLICE_NODES: Final = 500
 # This limits the body of a request that changes the membership or the log level. A real list of
