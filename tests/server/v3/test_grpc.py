@@ -481,6 +481,14 @@ async def test_long_jobs_are_interleaved(server):
     assert set(order[:20]) == set(order[-20:]) == set(range(5))
 
 
+@pytest.mark.parametrize("pauses", [0, 3])
+async def test_garbage_can_be_collected_between_the_slices_of_a_job(server, pauses):
+    calls = []
+    server.member.replica.on_v3_slice = lambda: calls.append(None)
+    await server.backend.run(None for _ in range(pauses))
+    assert len(calls) == pauses
+
+
 @pytest.mark.ci
 async def test_a_call_can_require_a_leader(server):
     client, core = server.connect(Client), server.member.replica.core
