@@ -27,6 +27,7 @@ STARTED_TIMEOUT_S: Final = 30.0  # for a server's startup output, or for a watch
 PRINTED_TIMEOUT_S: Final = 20.0  # for the output of another terminal or a background job
 BACKGROUND_TIMEOUT_S: Final = 5.0  # short, because a background job may never exit
 POLL_S: Final = 0.01
+UNRECORDED: Final = "has not recorded as committed"  # a note of `kvraft log`
 
 
 @dataclass
@@ -207,12 +208,24 @@ class _Run:
             return
         line = block.line
         for typed in markdown.typed(block):
-            ended = self._run_in(self._shell, typed.command, line + 1)
+            ended = self._run_typed(self._shell, typed.command, line + 1)
             line += len(typed.shown)
             if ended is not None:
                 self._check_output(_Pending(line, typed, ended[1]))
             line += len(typed.expected)
         self._check_background()
+
+    def _run_typed(self, shell: Shell, command: str, line: int) -> tuple[int, Screen] | None:
+        """Run a command, and repeat `kvraft log` while it omits the last write.
+
+        A member records its commit index at the next tick. A reader cannot type that quickly.
+        """
+        deadline = time.monotonic() + PRINTED_TIMEOUT_S
+        while True:
+            ended = self._run_in(shell, command, line)
+            is_early = ended is not None and UNRECORDED in "\n".join(ended[1].lines())
+            if not is_early or time.monotonic() >= deadline:
+                return ended
 
     def _script(self, shell: Shell, block: Block) -> None:
         ended = self._run_in(shell, "\n".join(block.text), block.line)
