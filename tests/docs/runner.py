@@ -220,12 +220,15 @@ class _Run:
 
         A member records its commit index at the next tick. A reader cannot type that quickly.
         """
-        deadline = time.monotonic() + PRINTED_TIMEOUT_S
-        while True:
+        ended: tuple[int, Screen] | None = None
+
+        def omits_nothing() -> bool:
+            nonlocal ended
             ended = self._run_in(shell, command, line)
-            is_early = ended is not None and UNRECORDED in "\n".join(ended[1].lines())
-            if not is_early or time.monotonic() >= deadline:
-                return ended
+            return ended is None or UNRECORDED not in "\n".join(ended[1].lines())
+
+        _until(omits_nothing, PRINTED_TIMEOUT_S)
+        return ended
 
     def _script(self, shell: Shell, block: Block) -> None:
         ended = self._run_in(shell, "\n".join(block.text), block.line)
