@@ -18,6 +18,7 @@ from kvraft.core.replica import limits as replica_limits
 from kvraft.core.storage import Storage, snapshots, wal
 from kvraft.core.store.store import Store
 from kvraft.server.bootstrap import initial_state, settings
+from kvraft.server.bootstrap.retention import PARTS, retained_snapshots
 from kvraft.server.runtime import wal_retention
 from kvraft.server.runtime.disk_queue import InlineQueue
 from tests.core.storage.fakedisk import FIRST, STATE
@@ -42,7 +43,7 @@ def test_purge_always_leaves_the_period_and_a_bounded_number_of_files(
     """One snapshot and one segment per hour, for three days; the index is the hour."""
     data, snap = str(tmp_path), Path(tmp_path, "member/snap")
     storage = Storage.create(UnsyncedFiles(), data, IDENTITY, FIRST, STATE, segment_bytes=200)
-    storage.retained_snapshots = partial(wal_retention.retained_snapshots, 24 * HOUR_S)
+    storage.retained_snapshots = partial(retained_snapshots, 24 * HOUR_S)
     for hour in range(2, 72):
         storage.save(HardState(1, 0, hour), [Entry(1, hour, 0, bytes(300))], True)
         meta = SnapshotMeta(hour, 1, MEMBERS)
@@ -55,13 +56,13 @@ def test_purge_always_leaves_the_period_and_a_bounded_number_of_files(
         first = wal.segment_names(os.listdir(tmp_path / "member/wal"))[0].first_index
         assert first == 0 or first - 1 <= kept[0] <= hour - 24
         assert first >= hour - 28
-        assert len(kept) <= wal_retention.PARTS + 4
+        assert len(kept) <= PARTS + 4
     storage.close()
 
 
 def test_purge_spares_the_newest_received_snapshots_of_the_period(tmp_path) -> None:
     storage = Storage.create(UnsyncedFiles(), str(tmp_path), IDENTITY, FIRST, STATE)
-    storage.retained_snapshots = partial(wal_retention.retained_snapshots, 10**12)
+    storage.retained_snapshots = partial(retained_snapshots, 10**12)
     for index in range(10, 210, 10):
         storage.snapshot_writer(SnapshotMeta(index, 1, MEMBERS)).seal()
         storage.adopt_received(SnapshotMeta(index, 1, MEMBERS))
