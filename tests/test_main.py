@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster
+from kvraft import __version__
 from kvraft.main import main
 from kvraft.server.bootstrap import server_flags
 
@@ -62,6 +65,12 @@ TRACE_IMPORTS = {"PYTHONPROFILEIMPORTTIME": "1"}
 
 def loaded(written: str) -> set[str]:
     return {line.rpartition("|")[2].strip() for line in written.splitlines()}
+
+
+def test_the_changelog_has_this_version_and_the_previous_release() -> None:
+    changelog = (released.ROOT / "CHANGELOG.md").read_text("utf-8")
+    assert re.findall(r"^## (\d\S+)", changelog, re.MULTILINE) == [__version__, released.PREVIOUS]
+    assert f"Commit `{released.COMMIT}`" in changelog
 
 
 @pytest.mark.ci

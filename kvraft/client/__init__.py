@@ -5,5 +5,5 @@ the rules of `endpoints`) and `http`; `responses` reads the result. `codec` is
 the wire format, shared with kvraftctl and discovery. `watcher` never loses an event silently.
 
 The recipes `lock`, `claim`, `election`, `lease` and `mapping` need only `operations`, so they also
-run on an embedded member. `loopthread` and `syncrecipes` wrap them for threads.
+run on an embedded member. `loopthread` and `sync_recipes` wrap them for threads.
 """

@@ -15,7 +15,7 @@ from kvraft.client.errors import DidNotHappen, MappingTimeout
 from kvraft.client.loopthread import Portal
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.sync import SyncClient
-from kvraft.client.syncrecipes import SyncMapping
+from kvraft.client.sync_recipes import SyncMapping
 from kvraft.testing import Cluster
 from kvraft.testing.fakekeys import FakeKeys, FakeWatch
 from tests.client.conftest import raised_in_fork

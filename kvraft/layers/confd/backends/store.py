@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from kvraft.client.client import Client
-    from kvraft.client.syncrecipes import SyncLock
+    from kvraft.client.sync_recipes import SyncLock
 
 # The timeout of `get_once`. It is short, because a failed read is repeated with the client library,
 # which can try the other members.
