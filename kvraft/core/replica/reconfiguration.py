@@ -27,7 +27,6 @@ from kvraft.core.replica.changes import (
 from kvraft.core.replica.outcomes import (
     Authorizer,
     ChangeDone,
-    ChangeKind,
     ChangeOutcome,
     ChangeRejection,
     MemberChange,
@@ -59,9 +58,6 @@ class Reconfiguration:
         rejection = replica.rejection(is_full=self.own.is_full())
         if rejection is not None:
             done(rejection)
-            return
-        if change.kind is ChangeKind.PROMOTE and change.member_id not in replica.members:
-            done(MemberChangeError(ChangeRejection.UNKNOWN_MEMBER))
             return
         request = replica.new_request_id()
         prepared = prepare(change, request, replica.clock.wall_ns() // 10**9)

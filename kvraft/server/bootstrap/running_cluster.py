@@ -36,6 +36,7 @@ from kvraft.server.transport.handshake import (
     read_upgrade_response,
     upgrade_request,
 )
+from kvraft.server.transport.protocols import IncompatibleProtocol
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 MEMBERS_RESPONSE_S: Final = 5
 
 _log = logger("etcdserver")
+_incompatible_peers = DedupLogger(_log)
 
 OLDEST_VERSION = "2.2.0"
 """The oldest cluster version that this version can join."""
@@ -80,7 +82,7 @@ class RemoteCluster(NamedTuple):
 
     `callers` has the IDs of the members that have connected to it since it started; None for an
     etcd member, which does not report them. `published` has the members that have published their
-    names in its log; releases before 0.15.0 report none.
+    names in its log.
     """
 
     cluster_id: int
@@ -307,6 +309,9 @@ async def query_peer(
         # so a slow response is worth waiting for.
         async with asyncio.timeout(max(timeout_s, MEMBERS_RESPONSE_S)):
             return await _fetch_documents(url, context)
+    except IncompatibleProtocol as error:
+        _incompatible_peers.update(str(error))
+        return None
     except (OSError, HandshakeError, ValueError, RecursionError):
         return None
 
@@ -322,7 +327,7 @@ async def is_listening(url: str, timeout_s: float) -> bool:
 
 
 async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteCluster:
-    """Fetch a peer's members, version and callers. Raises as `fetch`, or ValueError."""
+    """Fetch a peer's members, version and callers. Raises as `fetch` and `read_callers`."""
     listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
     version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
     try:
@@ -337,10 +342,13 @@ async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteClu
 
 
 def read_callers(body: bytes) -> tuple[frozenset[int], frozenset[int]]:
-    """Parse the callers and the published members at `CALLERS_PATH`. Raises ValueError."""
+    """Parse the callers and the published members. Raises ValueError, IncompatibleProtocol."""
     document = json.loads(body)
     fields = document if isinstance(document, dict) else {}
-    return _read_ids(fields.get("callers")), _read_ids(fields.get("published", []))
+    callers = _read_ids(fields.get("callers"))
+    if "published" not in fields:
+        raise IncompatibleProtocol
+    return callers, _read_ids(fields["published"])
 
 
 def _read_ids(value: object) -> frozenset[int]:

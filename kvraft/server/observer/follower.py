@@ -43,7 +43,6 @@ DOCUMENT_TIMEOUT_S: Final = 2
 _FAILURES = (OSError, ValueError, HandshakeError, MalformedFrame, MalformedMessage, CorruptSnapshot)
 _READ_BYTES = 256 << 10
 _STATUS_SOURCE_FULL = 503
-_STATUS_NOT_FOUND = 404
 
 _log = logger("observer")
 
@@ -146,7 +145,7 @@ class SourceFollower:
     async def _receive(
         self, url: str, cluster_id: int, reader: asyncio.StreamReader, send: Callable[[bytes], None]
     ) -> None:
-        response = HandshakeParser()
+        response = HandshakeParser(expects_marks=False)
         accepted = False
         stream = SourceFrames(self._state, send)
         reporter = Reporter(self._report, send)
@@ -183,8 +182,6 @@ def _suggested_sources(error: Exception) -> list[str]:
 
 
 def _describe_failure(error: Exception) -> str:
-    if isinstance(error, HandshakeError) and error.status == _STATUS_NOT_FOUND:
-        return f"{error}. An old member does not support observers"
     if isinstance(error, TimeoutError):
         return "timed out: the source is unreachable or stale"
     return str(error) or type(error).__name__

@@ -12,6 +12,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire, to_previous_protocol
 from tests.core.replica.replicas import ELECTION_TICKS, led_by_one
 
 NEW, OTHER = "http://127.0.0.1:7777", "http://127.0.0.1:7778"
@@ -80,13 +81,20 @@ def test_only_one_of_two_concurrent_learners_is_added_and_removal_leaves_no_reco
     assert not [name for name in cluster[1].store.records() if name.endswith(b"/role")]
 
 
-def test_promotion_is_sent_as_a_kind_of_change_that_earlier_releases_can_read():
+def test_promotion_keeps_its_meaning_in_the_previous_protocol():
     cluster = led_by_one()
     learner = add_learner(cluster).id
     cluster.drop = lambda frame: type(frame) is ChangeRequest
-    cluster.change(2, MemberChange(ChangeKind.PROMOTE, learner, v3=True))
+    done = cluster.change(2, MemberChange(ChangeKind.PROMOTE, learner, v3=True))
     cluster.settle()
-    assert cluster.lost[-1].kind == ConfChangeKind.ADD_LEARNER
+    frame = cluster.lost[-1]
+    assert frame.kind == ConfChangeKind.PROMOTE
+    assert frame_from_wire(FRAME_NUMBERS[ChangeRequest], frame) == frame
+    downgraded = to_previous_protocol(frame)
+    assert downgraded.kind == ConfChangeKind.ADD_LEARNER
+    cluster[1].receive(downgraded)
+    cluster.tick(2)
+    assert done.outcome.reason is ChangeRejection.LEARNER_NOT_READY
 
 
 def test_member_confirms_its_own_removal_even_if_it_never_receives_the_commit():

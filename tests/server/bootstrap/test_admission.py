@@ -40,7 +40,7 @@ class FakeCluster(Scripted):
         self.responses_to_drop = 0  # the number of changes to apply without responding
         self.documents = {
             "/version": {"etcdcluster": "2.3.0"},
-            CALLERS_PATH: {"callers": []},
+            CALLERS_PATH: {"callers": [], "published": []},
         }
 
     async def listen(self):

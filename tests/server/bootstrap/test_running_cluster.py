@@ -41,7 +41,7 @@ class FakePeer(Scripted):
         self.version = "2.3.0"
         self.stream = UPGRADE_RESPONSE
         self.callers = []
-        self.published = None  # as in releases before 0.15.0
+        self.published = []
         self.unresponsive = False
         self.is_kvraft = True
         self.raw = None
@@ -149,6 +149,13 @@ async def test_any_peer_that_has_its_record_keeps_an_empty_member_on_disk_out(pe
 async def test_added_member_that_has_only_connected_may_join(peer):
     peer.callers, peer.published = [f"{2**63:x}"], ["5"]
     assert (await running_cluster.join(flags(peer.url), "own", None)).identity == (2**63, CLUSTER)
+
+
+async def test_joining_a_cluster_that_is_too_old_names_the_release_to_install(peer, caplog):
+    peer.published = None
+    with pytest.raises(JoinError, match="cannot fetch cluster info"):
+        await running_cluster.join(flags(peer.url), "own", None)
+    assert "upgrade the older one to 0.17.0 first" in caplog.text
 
 
 async def test_taking_the_place_of_an_etcd_member_suggests_a_restore(peer):

@@ -1,0 +1,87 @@
+"""Members of the previous peer protocol work beside today's, and older ones are refused."""
+
+import pytest
+
+from jepsen_like.cluster import released
+from jepsen_like.cluster.members import KVRAFT, Cluster, wait_until
+from tests.released.members import restart, run_under_leader
+from tests.released.v3_contents import V3, call
+
+TOO_OLD = "95761289"  # 0.12.0
+REFUSAL = f"2 and 1, but its peer speaks 0; upgrade the older one to {released.PREVIOUS} first"
+TTL_S = 600
+STALE_S = 3  # a stored deadline that is this old differs from a current one
+
+pytestmark = [pytest.mark.released, pytest.mark.timeout(300)]
+
+
+def command_of(commit, tmp_path):
+    released.unpack(tmp_path / "old", commit)
+    return released.command(tmp_path / "old")
+
+
+def wait_for_refusal(members):
+    for member in members:
+        wait_until("it logs the refusal", lambda one=member: REFUSAL in one.log_file.read_text())
+
+
+def value_at(member):
+    return member.call("GET", "/v2/keys/k?quorum=true").document["node"]["value"]
+
+
+@pytest.mark.ci
+def test_an_older_member_is_refused_until_it_is_upgraded(tmp_path):
+    with Cluster(KVRAFT, 3, tmp_path) as cluster:
+        old, *others = cluster.start().members
+        old.terminate()
+        old.command = command_of(TOO_OLD, tmp_path)
+        old.start()
+        wait_for_refusal(cluster.members)
+        for member in others:
+            member.wait_ready()
+            assert member.call("PUT", "/v2/keys/k", {"value": member.name}).status in (200, 201)
+            assert member.log_file.read_text().count(REFUSAL) == 1
+        assert old.call("GET", "/v2/keys/k").status != 200
+        restart(old)
+        old.wait_ready()
+        assert value_at(old) == others[-1].name
+
+
+@pytest.mark.slow
+def test_a_member_that_has_skipped_a_release_is_refused_and_can_go_back(tmp_path):
+    old = command_of(TOO_OLD, tmp_path)
+    with Cluster(old, 3, tmp_path) as cluster:
+        new, other, _ = cluster.start().members
+        restart(new)
+        wait_for_refusal(cluster.members)
+        other.wait_ready()
+        assert other.call("PUT", "/v2/keys/k", {"value": "kept"}).status == 201
+        assert new.call("GET", "/health").status != 200
+        new.terminate()
+        new.command = old
+        new.start()
+        new.wait_ready()
+        assert value_at(new) == "kept"
+
+
+@pytest.mark.slow
+def test_both_releases_see_a_renewal_under_either_leader(tmp_path):
+    def ttl_s(member):
+        return int(call(member, "lease/timetolive", ID=1)["TTL"])
+
+    def renew_at_each():
+        for renewer in (old, new):
+            wait_until("the lease ages", lambda: ttl_s(new) < TTL_S - STALE_S)
+            aged_s = ttl_s(new)
+            call(renewer, "lease/keepalive", ID=1)
+            assert min(map(ttl_s, cluster.members)) > aged_s
+
+    with Cluster(KVRAFT, 3, tmp_path) as cluster:
+        old, new, other = cluster.members
+        old.command = command_of(released.COMMIT, tmp_path)
+        for member in cluster.members:
+            member.extra_flags = (V3,)
+        cluster.start()
+        call(new, "lease/grant", ID=1, TTL=TTL_S)
+        for leaders in ([old], [new, other]):
+            run_under_leader(cluster, leaders, renew_at_each)
