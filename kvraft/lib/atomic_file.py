@@ -170,15 +170,3 @@ def _mode_of(path: str) -> int:
 def file_error(operation: str, path: str, error: OSError) -> FileError:
     """A FileError with the operation, the path and the cause."""
     return FileError(f"{operation} {path}: {(error.strerror or str(error)).lower()}")
-
-
-def temporary_root() -> str:
-    """Return the directory for temporary files. Raises FileNotFoundError, with the fix."""
-    import tempfile  # imported late: few commands need it
-
-    try:
-        return tempfile.gettempdir()
-    except FileNotFoundError:
-        raise FileNotFoundError(
-            "cannot create a temporary directory; set TMPDIR to a writable directory"
-        ) from None

@@ -246,7 +246,8 @@ def _decode_line(raw: bytes, before: str, number: int) -> str:
         return raw.decode("utf-8", "surrogatepass")
     except UnicodeDecodeError as error:
         is_cut = error.reason == "unexpected end of data"
-        raise _parse_error(number + before.count("\n"), str(error), is_cut) from None
+        reason = f"the byte {raw[error.start]:#04x} is not valid in UTF-8"
+        raise _parse_error(number + before.count("\n"), reason, is_cut) from None
 
 
 def _parse_error(number: int, reason: str, is_cut: bool) -> BadExport:
@@ -254,7 +255,7 @@ def _parse_error(number: int, reason: str, is_cut: bool) -> BadExport:
         return BadExport(
             number, "the file is truncated within this line", "export or copy it again"
         )
-    return BadExport(number, reason, "use a file written by `export`, saved as UTF-8")
+    return BadExport(number, reason, "use a file written by `export`, saved as UTF-8, not UTF-16")
 
 
 def _parse_header(document: dict[str, Any], number: int) -> ExportHeader:

@@ -83,10 +83,7 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    # PyYAML is slow to import, and is not needed if the user data is a shell script.
-    import yaml
-
-    root, second_document_line = reader.read(text, yaml, MAX_VALUES)
+    root, second_document_line = reader.read(text, MAX_VALUES)
     found = _to_item(root, "", root.line)
     return (EMPTY if found.kind == NULL else found)._replace(
         second_document_line=second_document_line

@@ -29,7 +29,7 @@ from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.logger import log
 from kvraft.lib.go.template import Template, TemplateError
 from kvraft.lib.go.template.signatures import Function
-from kvraft.lib.go.template.values import to_bytes, to_text
+from kvraft.lib.go.template.values import to_bytes
 from kvraft.lib.program.optional_deps import import_optional
 
 _JINJA_SUFFIX: Final = ".j2"
@@ -74,7 +74,7 @@ def _compile(path: str, visible_keys: Keys) -> _Compiled:
         # Copied verbatim, it would replace a working file.
         reason = "it is saved as UTF-16; save it as UTF-8"
         raise RenderingError(f"Unable to process template {path}, {reason}")
-    text = to_text(data.removeprefix(codecs.BOM_UTF8))
+    text = data.decode("utf-8-sig", "surrogateescape")
     if path.endswith(_JINJA_SUFFIX):
         return compile_jinja(path, text, visible_keys)
     try:

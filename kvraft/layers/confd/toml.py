@@ -30,7 +30,6 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("yes", "on", "true"), "true"),
     **dict.fromkeys(("no", "off", "false"), "false"),
 }
-_UTF8_BOM: Final = b"\xef\xbb\xbf"
 
 
 class TomlError(CallerError):
@@ -137,9 +136,9 @@ class Table:
 def parse(data: bytes) -> Table:
     """Parse a document into its root table. Raises TomlError, with the line if it is known."""
     try:
-        text = data.removeprefix(_UTF8_BOM).decode()
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
+        line = error.object.count(b"\n", 0, error.start) + 1
         raise TomlError(f"line {line}: invalid UTF-8; save the file as UTF-8") from None
     text = text.replace("\r\n", "\n")
     try:

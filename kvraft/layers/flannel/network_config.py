@@ -125,6 +125,7 @@ def _ignored_fields(document: Mapping[str, object], kind: str) -> Iterator[str]:
 def _parse_object(text: str) -> dict[str, object]:
     if len(text) > MAX_CONFIG_BYTES:
         raise ConfigError(f"it is longer than {MAX_CONFIG_BYTES} characters")
+    # The text is a key's value, which has the byte order mark of the file that it was set from.
     text = text.removeprefix("\ufeff")
     try:
         document = gojson.load(text)

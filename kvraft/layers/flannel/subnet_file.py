@@ -47,8 +47,7 @@ class SubnetFile(NamedTuple):
 
 def parse_subnet_file(text: str) -> SubnetFile:
     """Parse a subnet file, which may have been edited by hand. Raises ValueError."""
-    lines = text.removeprefix("\ufeff").splitlines()
-    pairs = (line.partition("=") for line in lines)
+    pairs = (line.partition("=") for line in text.splitlines())
     fields = {name.strip(): value.strip().strip("\"'") for name, _, value in pairs}
     subnet = IPv4Interface(fields.get("FLANNEL_SUBNET", "")).network
     network = IPv4Network(fields.get("FLANNEL_NETWORK") or subnet, strict=False)
@@ -61,7 +60,7 @@ def parse_subnet_file(text: str) -> SubnetFile:
 def read_subnet_file(path: str) -> SubnetFile | None:
     """Read the file; None if it does not exist. Raises ValueError, OSError."""
     try:
-        return parse_subnet_file(Path(path).read_text("utf-8", errors="replace"))
+        return parse_subnet_file(Path(path).read_text("utf-8-sig", errors="replace"))
     except FileNotFoundError:
         return None
 

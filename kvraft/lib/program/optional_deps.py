@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from importlib import import_module
 from types import ModuleType
@@ -29,11 +30,5 @@ def missing_library_text(package: str, purpose: str) -> str:
 
     It names the library, not the extra: kvraft is on no package index.
     """
-    import shlex
-    from importlib.machinery import PathFinder
-
-    python, distribution = shlex.quote(sys.executable), _DISTRIBUTIONS.get(package, package)
-    # PathFinder bypasses the import hook of setuptools, which warns about a search for pip.
-    has_pip = PathFinder.find_spec("pip")
-    pip = f"{python} -m pip install" if has_pip else f"uv pip install --python {python}"
-    return f"{purpose} needs {package}, which is not installed; run {pip} {distribution}"
+    command = [sys.executable, "-m", "pip", "install", _DISTRIBUTIONS.get(package, package)]
+    return f"{purpose} needs {package}, which is not installed; run {shlex.join(command)}"

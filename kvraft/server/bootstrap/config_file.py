@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator, Mapping
 from difflib import get_close_matches
 from typing import Final
 
-import yaml
-
 from kvraft.lib.files import PosixFiles, read_at_most
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Node, Scalar
@@ -68,7 +66,7 @@ def replace(command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet | None
     """Return the flags of the file; as in etcd, it replaces the command line and the variables.
 
     `--enable-v3` is kept, so that a file of etcd can be used as it is. Returns None if
-    ETCD_CONFIG_FILE is a leftover, which earlier releases ignored. Raises StartRefused.
+    ETCD_CONFIG_FILE is a leftover of an etcd on this machine. Raises StartRefused.
     """
     path = command_line.text("config-file") or environ["ETCD_CONFIG_FILE"]
     flags = server_flags.new_flag_set()
@@ -153,7 +151,7 @@ def load(path: str, flags: FlagSet) -> None:
         data = read_at_most(path, MAX_BYTES + 1)
         if len(data) > MAX_BYTES:
             raise DocumentError(f"the file is larger than {MAX_BYTES} bytes", 1)
-        root, next_line = reader.read(reader.decode(data), yaml, MAX_VALUES)
+        root, next_line = reader.read(reader.decode(data), MAX_VALUES)
         names = (*flags.names(), *_SECTIONS)
         keys = {name.lower(): name for name in names if name not in _NOT_KEYS} | _RENAMED
         top_level = list(_settings(root, keys, ignore))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import io
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -105,6 +106,8 @@ def _key_bytes(word: str) -> bytes:
 def _list_changes(flags: argparse.Namespace) -> int:
     from kvraft.tools.admin.changes import Listing, Query  # it loads the messages of v3
 
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # its encoding may lack a key's letters
     try:
         with progress_line() as progress:
             notes = Listing(PosixFiles(), Query(**vars(flags)), progress).write()

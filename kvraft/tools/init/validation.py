@@ -1,14 +1,15 @@
 """Validates the lines of `local.env`, and a finished `kvraft.env` with the server's own parser.
 
-A bad line that is already in the machine's previous `kvraft.env` is only a warning. An earlier
-release accepted it, and it must not block a renewal or the response to a leaked key.
+A bad line that is already in the machine's previous `kvraft.env` is only a warning. The machine
+runs with it, and it must not block a renewal or the response to a leaked key.
 """
 
 from __future__ import annotations
 
+import io
 import logging
 import re
-from codecs import BOM_UTF8
+import string
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
@@ -32,9 +33,9 @@ class Problem(NamedTuple):
 
 def misread_lines(own: bytes, previous: bytes) -> Iterator[tuple[int, Problem]]:
     """Yield the number of each line of a `local.env` that systemd would misread, with the fix."""
-    accepted = {line.strip() for line in previous.splitlines()}
-    for number, line in enumerate(own.removeprefix(BOM_UTF8).splitlines(), 1):
-        text, is_new = line.strip().decode(errors="surrogateescape"), line.strip() not in accepted
+    accepted = set(_lines(previous))
+    for number, text in enumerate(_lines(own), 1):
+        is_new = text not in accepted
         if found := re.match(r"Environment(File)?\s*=", text):
             fix = f"{found[0]} works only in a systemd unit; write one NAME=VALUE on each line"
             yield number, Problem(fix, is_new)
@@ -44,6 +45,11 @@ def misread_lines(own: bytes, previous: bytes) -> Iterator[tuple[int, Problem]]:
                 "or a final backslash, and close each quote"
             )
             yield number, Problem(fix, is_new)
+
+
+def _lines(data: bytes) -> list[str]:
+    file = io.TextIOWrapper(io.BytesIO(data), "utf-8-sig", "surrogateescape")
+    return [line.strip(string.whitespace) for line in file]
 
 
 def _is_one_setting_or_comment(line: str) -> bool:
@@ -59,7 +65,7 @@ def _is_one_setting_or_comment(line: str) -> bool:
 
 
 def _variables(data: bytes) -> dict[str, str]:
-    return read_environment_file(data.decode(errors="replace"))
+    return read_environment_file(data.decode("utf-8-sig", "replace"))
 
 
 def _parse(data: bytes) -> server_settings.ServerSettings | server_settings.Exit:

@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NoReturn
@@ -16,7 +17,6 @@ from typing import Any, Final, NoReturn
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
-from kvraft.lib.atomic_file import temporary_root
 from kvraft.lib.http import user_gate
 from kvraft.lib.program.optional_deps import import_optional
 from kvraft.tools.lab import control, isolation, plan, programs
@@ -205,7 +205,7 @@ def _new_directory(name: str) -> str:
     if "/" in name:
         raise CallerError(f"cannot create a directory for {name}; choose a --name without a slash")
     try:
-        directory = f"{temporary_root()}/kvraft-lab-{os.getuid()}-{name}"
+        directory = f"{tempfile.gettempdir()}/kvraft-lab-{os.getuid()}-{name}"
     except FileNotFoundError as error:
         raise CallerError(str(error)) from None
     if os.path.isdir(directory) and os.lstat(directory).st_uid == os.getuid():

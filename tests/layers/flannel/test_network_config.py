@@ -175,8 +175,9 @@ def test_subnet_file_is_written_only_if_it_changes(tmp_path):
 @pytest.mark.parametrize(
     "text", [TEXT, "\ufeff" + TEXT.replace("\n", "\r\n"), TEXT.rstrip(), TEXT.replace("=", ' = "')]
 )
-def test_subnet_file_tolerates_bom_crlf_and_quotes(text):
-    assert parse_subnet_file(text) == FOUND
+def test_subnet_file_tolerates_bom_crlf_and_quotes(text, tmp_path):
+    (path := tmp_path / "subnet.env").write_bytes(text.encode())
+    assert read_subnet_file(str(path)) == FOUND
 
 
 def test_subnet_file_requires_only_a_valid_subnet():

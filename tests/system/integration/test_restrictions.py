@@ -28,7 +28,7 @@ FLEETD = (sys.executable, "-m", "kvraft.layers.fleet")
 FLEETCTL = (sys.executable, "-m", "kvraft.layers.fleet.ctl")
 MANY = OPEN_FILES + 100
 READ_ONLY_ADVICE = "file system; make this path writable, or choose another"
-TMPDIR_ADVICE = "set TMPDIR to a writable directory"
+NO_TMPDIR = "No usable temporary directory found in"
 
 
 def output(*command, writable=(), status=0):
@@ -170,7 +170,7 @@ def test_flood_of_clients_leaves_descriptors_to_the_application_of_a_node(many_f
 def test_test_server_needs_a_temporary_directory_only_for_tls():
     program = "from kvraft.testing import Server\nwith Server(tls={}): pass"
     output(sys.executable, "-c", program.format(False))
-    assert TMPDIR_ADVICE in output(sys.executable, "-c", program.format(True), status=1)
+    assert NO_TMPDIR in output(sys.executable, "-c", program.format(True), status=1)
 
 
 # --- fleet ------------------------------------------------------------------------------
@@ -221,7 +221,7 @@ def tunnel(tmp_path, monkeypatch):
 
 def test_tunnel_needs_a_temporary_directory_only_for_the_api(tunnel):
     assert "cannot connect to gate" in output(*tunnel, "--driver=etcd", "list-units", status=1)
-    assert TMPDIR_ADVICE in output(*tunnel, "list-units", status=1)
+    assert NO_TMPDIR in output(*tunnel, "list-units", status=1)
 
 
 def test_fleetctl_without_a_home_creates_no_directory_named_tilde(tunnel, tmp_path, monkeypatch):

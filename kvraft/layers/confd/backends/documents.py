@@ -56,10 +56,8 @@ def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
 
 def parse(path: str, data: bytes) -> dict[str, str]:
     """Parse one file into keys and values. Raises BackendError, which names the line."""
-    import yaml  # only this backend needs it
-
     try:
-        root = reader.read(reader.decode(data), yaml, MAX_FILE_VALUES).root
+        root = reader.read(reader.decode(data), MAX_FILE_VALUES).root
     except DocumentError as error:
         raise BackendError(f"{path}: {error}") from None
     if isinstance(root, reader.Sequence) or (isinstance(root, Scalar) and root.value is not None):

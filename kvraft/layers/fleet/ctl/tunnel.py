@@ -16,7 +16,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet.ctl import ssh
-from kvraft.lib.atomic_file import temporary_root
 
 if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
@@ -59,7 +58,7 @@ class Tunnel:
     """
 
     def __init__(self, settings: ssh.SshOptions, endpoint: str, *, tcp: bool = False) -> None:
-        self._directory = "" if tcp else tempfile.mkdtemp(prefix="fleetctl-", dir=temporary_root())
+        self._directory = "" if tcp else tempfile.mkdtemp(prefix="fleetctl-")
         self.address = _free_port() if tcp else f"{self._directory}/fleet.sock"
         self._settings, self._endpoint = settings, endpoint
         pipe = subprocess.PIPE

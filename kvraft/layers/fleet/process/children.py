@@ -6,17 +6,22 @@ left, count as the rest. Must not know in which order anything happens.
 
 from __future__ import annotations
 
+import codecs
 import glob
 import os
 import select
 import signal
 from collections.abc import Collection, Iterator, Mapping
+from typing import Final
 
 from kvraft.layers.fleet.process import command_line, execution, processes
 from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.layers.fleet.process.journal import OutputPipes
 from kvraft.layers.fleet.process.plan import Command, Plan
 from kvraft.layers.fleet.process.processes import OrphanedProcesses
+
+# The lookup imports the codec now, because a runner may import nothing after its start.
+_ENCODING: Final = codecs.lookup("utf-8-sig").name
 
 
 class Children:
@@ -168,7 +173,7 @@ class Children:
         for pattern in plan.environ_files:
             try:
                 for path in _expand_file_pattern(pattern.removeprefix("-")):
-                    with open(path, encoding="utf-8", errors="replace") as file:
+                    with open(path, encoding=_ENCODING, errors="replace") as file:
                         found.update(command_line.read_environment_file(file.read()))
             except OSError:
                 if not pattern.startswith("-"):

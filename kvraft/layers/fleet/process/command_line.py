@@ -195,7 +195,6 @@ def unset_variables(environ: Mapping[str, str], unset: Iterable[str]) -> dict[st
 
 
 def _parse_assignments(text: str) -> Iterator[tuple[str, str]]:
-    text = text.removeprefix("\ufeff")
     at = 0
     while at < len(text):
         if comment := _COMMENT.match(text, at):

@@ -97,7 +97,7 @@ async def test_directives_without_effect_are_logged_once(backend):
 
 
 async def test_plans_of_earlier_releases_are_rebuilt(tmp_path):
-    """Earlier releases accepted directives that are now rejected."""
+    """A stored unit may have directives that this release rejects."""
     async with backend_in(tmp_path) as before:
         await before.load("a.service", service("ExecStart=/bin/true", "DynamicUser=yes"))
         commands = {"ExecStart": [{"words": ["/bin/true"]}]}

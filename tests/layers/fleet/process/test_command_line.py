@@ -124,7 +124,7 @@ def test_assignments_skip_invalid_entries():
 
 FILES = [
     ("A=1\nB=two words\n", {"A": "1", "B": "two words"}),
-    ("\ufeffA=1 \r\n\r\n# B=2\r\n; C=3\r\nD=4", {"A": "1", "D": "4"}),
+    ("A=1 \r\n\r\n# B=2\r\n; C=3\r\nD=4", {"A": "1", "D": "4"}),
     ('A="x \\"y\\" \\n"\nB=\'a\\b\'\nC=a\\ b', {"A": 'x "y" \\n', "B": "a\\b", "C": "a b"}),
     ("A=one \\\ntwo\nB=2", {"A": "one two", "B": "2"}),
     ("A=1\xa0000 \nB=\u3000x\fy\xa0\n", {"A": "1\xa0000", "B": "\u3000x\fy\xa0"}),

@@ -221,7 +221,7 @@ async def test_runner_modules_have_no_lazy_imports():
     code = "import sys, kvraft.layers.fleet.process.runner; print(*sys.modules)"
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=PIPE)
     loaded = (await process.communicate())[0].decode().split()
-    assert "kvraft.layers.fleet.process.jobs" in loaded
+    assert {"kvraft.layers.fleet.process.jobs", "encodings.utf_8_sig"} <= set(loaded)
     for name in loaded:
         if name.startswith(("kvraft.layers", "kvraft.lib")):
             assert late_imports(find_spec(name).origin) == [], name
