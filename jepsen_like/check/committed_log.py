@@ -150,7 +150,7 @@ class CommittedLog:
             _, request = decode_request(entry.data)
             record.request = request
             if request.op == Op.COMMAND:
-                record.command_result = self.tally.apply(request.value, entry.index)
+                record.command_result = self.tally.apply(request.command_bytes, entry.index)
             result = execute(self.model, request)
             if isinstance(result, list):
                 record.changes = result
@@ -243,7 +243,7 @@ def execute(model: Model, request: Request) -> Change | Rejection | list[Change]
     if op in (Op.CHECK, Op.COMMAND, Op.V3):
         return []
     if op == Op.PUT_RECORD:
-        return model.put_record(path, request.value, request.directory)
+        return model.put_record(request.record_name, request.value, request.must_be_new)
     if op == Op.DELETE_RECORD:
-        return model.delete_record(path, request.recursive)
+        return model.delete_record(request.record_name, request.deletes_below)
     raise Violation(f"an unknown request was applied: {request}")

@@ -131,9 +131,9 @@ class AuthWorkload:
                         f"but the log before it has {present}"
                     )
             request = applied.request
-            if request is not None and request.path in RECORDS:
+            if request is not None and request.record_name in RECORDS:
                 if isinstance(applied.result, Change):
-                    records[request.path] = request.value
+                    records[request.record_name] = request.value
 
 
 def _request_of(entry: Entry) -> int:

@@ -144,7 +144,7 @@ class V3Audit:
 
     def _record(self, applied: Applied, store: MvccStore) -> None:
         request, keyspace = applied.request, store.keyspace
-        payload = request.value if request is not None and request.op == Op.V3 else b""
+        payload = request.command_bytes if request is not None and request.op == Op.V3 else b""
         command = protobuf.decode(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
         first = self.revisions.last + 1
         records = [one for batch in keyspace.changes(first, keyspace.revision) for one in batch]

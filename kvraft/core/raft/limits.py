@@ -24,8 +24,8 @@ MAX_APPLY_BYTES: Final = 16 << 20
 # Unapplied entries stay in memory, so a follower that is catching up withholds its append replies
 # while more than this many committed bytes are unapplied.
 MAX_UNAPPLIED_BYTES: int = 32 << 20
-# A follower drops appends once this many windows are unwritten, because leaders up to 0.5.0 keep
-# sending to a follower whose disk hangs.
+# A follower drops appends once this many windows are unwritten. That limits its memory while its
+# disk hangs, whatever its leaders send.
 MAX_UNWRITTEN_WINDOWS: Final = 2
 # If more messages than this wait for a follower's disk write, the next tick keeps only the newest
 # of each kind and peer. The value is twice MAX_INFLIGHT_APPENDS, to allow for normal replies.

@@ -87,7 +87,7 @@ class AuthChanges:
         for offset, payload in enumerate(payloads):
             op = op_of(payload)
             if op in RECORD_OPS:
-                record = decode_request(payload)[1].path
+                record = decode_request(payload)[1].record_name
                 if record.startswith(_BELOW_RECORDS):
                     self._record_change(first + offset, record_bit(record))
             elif op == Op.V3 and _changes_v3_auth(payload):
@@ -118,4 +118,5 @@ def _changes_v3_auth(payload: bytes) -> bool:
     from kvraft.core.mvcc.messages import Command  # only clusters with v3 load these
     from kvraft.lib import protobuf
 
-    return protobuf.decode(Command, decode_request(payload)[1].value, len(payload)).auth is not None
+    command = decode_request(payload)[1].command_bytes
+    return protobuf.decode(Command, command, len(payload)).auth is not None

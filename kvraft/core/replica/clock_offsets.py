@@ -1,12 +1,11 @@
 """The offsets of the members' wall clocks from log time, which turn a deadline into a date.
 
-Log time follows no step or drift of the wall clocks, because earlier releases could not replay an
-entry that shifts all deadlines. Instead, each member publishes its wall clock minus log time, and
-responses add the median to `expiration`. So one wrong clock of three changes nothing.
+Log time follows no step or drift of the wall clocks, so that none of them changes a deadline.
+Instead, each member publishes its wall clock minus log time, and responses add the median to
+`expiration`. So one wrong clock of three changes nothing.
 
 Format 1 is the server record `/0/members/<id>/clockOffset`, with whole seconds in decimal. A
-missing record means 0, so members with right clocks write nothing. Earlier releases store it like
-any other record, and it is deleted with its member.
+missing record means 0, so members with right clocks write nothing. It is deleted with its member.
 
 Invariant: no offset changes when a key expires in a running cluster.
 """

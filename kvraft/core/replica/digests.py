@@ -6,7 +6,7 @@ memory, disk corruption that no checksum caught, or a bug. The majority is taken
 without a majority there is no verdict.
 
 A report's digest is that of the store, followed by that of the application's state machine if it
-provides one. So the frames are the same as in earlier releases.
+provides one.
 
 No I/O: `server/runtime/corruption.py` computes the digests and runs the checks.
 """

@@ -66,7 +66,7 @@ class ChangeRejection(Enum):
     REMOVED_MEMBER = 5
     NOT_SAFE = 6
     """The change could cost the cluster its quorum."""
-    # Only changes of the v3 API get the following, since members of 0.4.0 cannot read them.
+    # Only changes of the v3 API get the following.
     NOT_ENOUGH_STARTED = 7
     TOO_MANY_LEARNERS = 8
     NOT_LEARNER = 9

@@ -1,11 +1,11 @@
 """The quotas: how v2 and v3 share one, which v2 writes grow it, and how the v2 history fits in.
 
 A member decides before it proposes a write, never when it applies one, so members with another
-quota, or of a release without any, keep the same state.
+quota keep the same state.
 
 The keys may fill the quota except for a reserve, and the history gets what they leave. The history
 never causes a rejection: it holds deleted values, so deletes could not end that state. Instead the
-leader pushes old events out of it, with writes that every release applies alike.
+leader pushes old events out of it, with ordinary writes.
 """
 
 from __future__ import annotations

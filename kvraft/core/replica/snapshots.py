@@ -56,9 +56,6 @@ class Snapshots:
         self._keep_entries = keep_entries
         # `_view` is the frozen view of the store that the running snapshot reads, if any.
         self._view: SnapshotView | None = None
-        # True from enabling v3 until a snapshot contains it. Until then, an earlier release would
-        # start on a log that it cannot read.
-        self._lacks_v3 = False
         self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
         # `held` is the log write that adopts a received snapshot. It waits here until that snapshot
         # can be installed; see `_may_install`.
@@ -74,11 +71,7 @@ class Snapshots:
         store = self._replica.store
         records = 0 if store.v3 is None else store.v3.keyspace.record_count
         keys = store.count_nodes() + records * limits.V3_RECORD_WEIGHT
-        return self._lacks_v3 or self._retention.snapshot_due(keys)
-
-    def v3_enabled(self) -> None:
-        """Make a snapshot due until one has the v3 key space, which changes the data format."""
-        self._lacks_v3 = True
+        return self._retention.snapshot_due(keys)
 
     def begin(self) -> SnapshotJob:
         """Open a frozen view of the store; its chunks may be read later."""
@@ -94,8 +87,6 @@ class Snapshots:
 
     def done(self, meta: SnapshotMeta) -> None:
         """Record that a snapshot is durable, and compact the log."""
-        if self._view is not None and self._view.has_v3:
-            self._lacks_v3 = False
         self._end()
         self._retention.snapshot_taken(meta, self._keep_entries)
 
@@ -176,4 +167,3 @@ class Snapshots:
         """Record that the replica's store was replaced by that of this snapshot."""
         self._retention.snapshot_restored(meta.index, self._replica.store.restored_bytes)
         self._replica.readiness.is_loading = False
-        self._lacks_v3 = False

@@ -3,7 +3,7 @@
 The entry that creates it takes effect only if every member's record says that it has
 `--enable-v3`. A new cluster must not depend on a member that never starts, so its leader writes
 that record for absent members first. Such a write fails if the member has published its own
-meanwhile. Members of 0.4.0 apply both kinds of entry alike; earlier ones stop at the second.
+meanwhile.
 
 A cluster is new until a member publishes its record without the flag. A snapshot hides such writes,
 so each member also publishes whether it considers the cluster new. One that has run without the

@@ -54,9 +54,9 @@ class MalformedRequest(KvraftError):
 
 
 class MalformedCommand(MalformedRequest):
-    """A command that is not bytes: earlier releases accepted commands that were str or int.
+    """A command that is not bytes. Stored logs may hold commands that are str or int.
 
-    Every member stopped at such an entry, so none has applied it, and all can skip it.
+    No member has ever applied such an entry, so all can skip it.
     """
 
 

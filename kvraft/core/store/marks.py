@@ -47,7 +47,7 @@ def marks_after(marks: Marks, payloads: Iterable[bytes], log_index: int) -> Mark
     for payload in payloads:
         if may_be_mark(payload):
             write = decode_request(payload)[1]
-            records[write.path] = write.value
+            records[write.record_name] = write.value
     return read_marks(log_index, records.get)
 
 

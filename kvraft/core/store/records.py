@@ -31,10 +31,10 @@ class ServerRecords:
 
     def put(self, request: Request, index: int, now_ns: int) -> Event:
         """Apply a `Request.put_record`; raises StoreError."""
-        name = request.path
+        name = request.record_name
         old = self.values.get(name)
         stats = self._stats
-        if request.directory:
+        if request.must_be_new:
             if old is not None:
                 stats.create_fail += 1
                 raise StoreError(ErrorKind.KEY_EXISTS, name, index)
@@ -49,14 +49,14 @@ class ServerRecords:
         else:
             stats.sets_success += 1
         self.values[name] = request.value
-        action = actions.CREATE if request.directory else actions.SET
+        action = actions.CREATE if request.must_be_new else actions.SET
         file = File(name, request.value, index + 1, index + 1, 0)
         return Event(action, name, file, None, index + 1, False, now_ns)
 
     def delete(self, request: Request, index: int, now_ns: int) -> Event:
         """Apply a `Request.delete_record`; raises StoreError."""
-        name = request.path
-        if request.recursive:
+        name = request.record_name
+        if request.deletes_below:
             removed = [known for known in self.values if known.startswith(name + b"/")]
             old = b"" if removed else None
         else:
@@ -82,6 +82,6 @@ class ServerRecords:
 def _compare(request: Request, value: bytes | None, index: int) -> None:
     """Raise StoreError unless the record exists, with the expected value if one is given."""
     if value is None:
-        raise StoreError(ErrorKind.KEY_NOT_FOUND, request.path, index)
+        raise StoreError(ErrorKind.KEY_NOT_FOUND, request.record_name, index)
     if request.prev_value and value != request.prev_value:
-        raise StoreError(ErrorKind.COMPARE_FAILED, request.path, index)
+        raise StoreError(ErrorKind.COMPARE_FAILED, request.record_name, index)

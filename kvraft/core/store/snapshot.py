@@ -457,7 +457,7 @@ class Restorer:
         parts = self._state.app_state_parts
         if parts is None:
             parts = self._state.app_state_parts = []
-        # Earlier releases also accepted str from a machine, and could not read it back.
+        # Stored snapshots may hold a machine's parts as str.
         parts.append(part.encode() if type(part) is str else _require_bytes(part))
 
     def _read_v3(self, section: Any) -> None:

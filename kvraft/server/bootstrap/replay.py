@@ -233,4 +233,4 @@ def _concerns_members(entry: Entry) -> bool:
         return True
     if op_of(entry.data) not in RECORD_OPS:
         return False
-    return decode_request(entry.data)[1].path.startswith(membership.SERVER_RECORDS)
+    return decode_request(entry.data)[1].record_name.startswith(membership.SERVER_RECORDS)

@@ -230,7 +230,7 @@ class ChangeFinder:
         ]
         if not records and (before is None or before == _V3Counters.of(v3)):
             return []
-        payload = decode_request(entry.data)[1].value
+        payload = decode_request(entry.data)[1].command_bytes
         command = protobuf.decode(messages.Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
         user = (command.caller or messages.ANONYMOUS).name
         operation, detail = _describe_command(command)
@@ -251,11 +251,12 @@ class ChangeFinder:
 def _v2_auth_changes(entry: Entry) -> list[Change]:
     """Describe the write of a record, if that is a user or a role."""
     request = decode_request(entry.data)[1]
-    verb = "delete" if request.op == Op.DELETE_RECORD else "add" if request.directory else "update"
+    name, write = request.record_name, "add" if request.must_be_new else "update"
+    verb = "delete" if request.op == Op.DELETE_RECORD else write
     return [
-        Change("v2", f"{kind} {verb}", detail=printable(request.path.removeprefix(directory)))
+        Change("v2", f"{kind} {verb}", detail=printable(name.removeprefix(directory)))
         for kind, directory in (("user", USERS), ("role", ROLES))
-        if request.path.startswith(directory)
+        if name.startswith(directory)
     ]
 
 
@@ -474,8 +475,4 @@ class Listing:
         self._last_listed = changes[-1][0]
         # Clear the progress line, because stdout and stderr may be the same terminal.
         self._progress("")
-        # The output's encoding may lack some characters of a key, which are then escaped.
-        encoding = sys.stdout.encoding or "utf-8"
-        sys.stdout.write(
-            "\n".join([*lines, ""]).encode(encoding, "backslashreplace").decode(encoding)
-        )
+        sys.stdout.write("\n".join([*lines, ""]))

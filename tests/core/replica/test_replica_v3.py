@@ -149,7 +149,7 @@ def test_a_snapshot_does_not_hide_that_a_member_ran_without_the_flag(history: st
 @pytest.mark.parametrize(
     ("record", "value"),
     [
-        ("attributes", b'{"name": "m1", "clientURLs": [], "v3": true}'),  # of an earlier release
+        ("attributes", b'{"name": "m1", "clientURLs": [], "v3": true}'),  # without `newCluster`
         ("raftAttributes", b'{"peerURLs": [], "changed": true}'),  # of a restored backup
     ],
 )
@@ -200,9 +200,7 @@ def test_member_without_the_v3_flag_still_applies_and_expires_v3_data(cluster: C
     assert_equal(cluster)
 
 
-def test_enabling_v3_is_followed_by_a_snapshot_that_earlier_releases_refuse(cluster):
-    assert cluster[2].snapshots.is_due()
-    cluster[2].snapshots.done(cluster[2].snapshots.begin().meta)
+def test_enabling_v3_makes_no_snapshot_due(cluster):
     assert not cluster[2].snapshots.is_due()
 
 
