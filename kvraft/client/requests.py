@@ -143,7 +143,7 @@ def get(
 
 
 def quorum_index(key: str) -> Request:
-    """Request the store's index, linearizably. etcd and kvraft before 0.12.0 also send the key."""
+    """Request the store's index, linearizably. etcd also sends the key."""
     return Request("GET", key_target(key, {"quorum": "true", "indexOnly": "true"}), lane="quorum")
 
 

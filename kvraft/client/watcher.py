@@ -11,8 +11,8 @@ of the history. It advances to the index in a poll's headers once all past event
 index is the responding member's own, so a lagging member does no harm.
 
 **Past events.** A member names the last one in `REPLAY_HEADER`, because silence may also be a
-stalled connection. etcd and older members do not. There, `POLL_IDLE_S` of silence between events
-has to count as the end of the past events; otherwise every idle watch would leave the history.
+stalled connection. etcd does not. There, `POLL_IDLE_S` of silence between events has to count as
+the end of the past events; otherwise every idle watch would leave the history.
 
 **Idle polls.** A poll from an index that a member has not reached blocks. So does a poll of a
 server that restarted with an empty store, is partitioned, or is paused. So the member of an idle

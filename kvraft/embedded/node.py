@@ -160,8 +160,7 @@ class Node(DirectKeys, Generic[M]):
             clock: The clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
             ui: "read" or "edit" serves the web UI at `client_url`.
             enable_v3: Also serve etcd's v3 API at `client_url`, once all members have this setting;
-                so a node without a `client_url` needs it, too. Earlier releases cannot open the
-                data then.
+                so a node without a `client_url` needs it, too.
             **options: Other flags of the server, with underscores; `NodeOptions` lists them.
                 `client_url` and `peer_url` are the defaults for both the listen URLs and the
                 advertised URLs of their side.

@@ -99,8 +99,8 @@ def choose_default(
 ) -> str:
     """Choose among `Kernel.default_devices`; empty if there are none.
 
-    The first address of `in_use` that one of them has decides. Releases up to 0.10.0 did not prefer
-    the main table, and a host that changed its address would lose its subnet.
+    The first address of `in_use` that one of them has decides, because a host that changed its
+    address would lose its subnet.
     """
     candidates = [each for name in defaults for each in interfaces if each.name == name]
     owners = {address.ip: each.name for each in candidates for address in each.usable()}

@@ -13,7 +13,7 @@ class StartJob(StrEnum):
     """
 
     # No obstacle is reported, and the field is not stored. That does not prove a run: fleet's own
-    # daemon and our early releases report nothing else.
+    # daemon reports nothing else.
     UNREPORTED = ""
     # The start is waiting for the units that are ordered before this one.
     QUEUED = "queued"

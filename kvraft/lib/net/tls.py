@@ -35,7 +35,7 @@ _HOST_CA_BUNDLES: Final = (
 )
 
 
-class TlsError(KvraftError):
+class TlsError(KvraftError, ValueError):
     """Certificate files cannot be used; the text is for the operator."""
 
 

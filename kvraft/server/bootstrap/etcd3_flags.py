@@ -2,8 +2,8 @@
 
 A flag may be ignored only if that weakens no protection and changes no address. Any other flag
 without an implementation is rejected, unless it has no effect in etcd either. Variables are treated
-more leniently, since earlier releases ignored them: one fails the start only if ignoring it would
-leave something unprotected.
+more leniently, since they may be meant for another program: one fails the start only if ignoring it
+would leave something unprotected.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The listen URLs that a process does without if it cannot use them.
 
 These are the default ports 4001 and 7001 with `--enable-v3`, since etcd 3 does not need them, and
-ETCD_LISTEN_METRICS_URLS, which earlier releases ignored.
+ETCD_LISTEN_METRICS_URLS, which may be meant for an etcd on the same machine.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ MAX_HEADER_BYTES: Final = 1 << 16
 CALLERS_PATH: Final = "/raft/callers"
 """The members that have connected since this one started, or have ever published themselves."""
 LEADER_PATH: Final = "/raft/leader"
-"""The leader that a member follows and, since 0.7.0, the end of its log."""
+"""The leader that a member follows, and the end of its log."""
 REPORT_PATH: Final = "/raft/report"
 """A member's status and shared settings, for the others and their web UI."""
 # This limits a member's report, so that parsing takes about 3 ms. A real report has about 1 KB.

@@ -1,7 +1,6 @@
 """The settings that should be equal on all members, and the warnings if they are not.
 
-Each member lists them in the report on its peer port. Members before 0.6.0 list none, so they are
-not compared.
+Each member lists them in the report on its peer port.
 """
 
 from __future__ import annotations

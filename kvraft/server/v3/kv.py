@@ -198,7 +198,7 @@ class KvWrites:
         backend = self._backend
         query = backend.query_leases([request.id])
         await backend.read_barrier()
-        leader_ttl_s = max(_reply_of(await query).ttls_s, default=0)
+        leader_ttl_s = _reply_of(await query).ttls_s[0]
         return backend.store.time_to_live(request, backend.now_ns(), call.caller, leader_ttl_s)
 
     async def keep_alive(self, requests: RequestStream[LeaseRef], call: Call) -> None:

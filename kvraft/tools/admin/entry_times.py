@@ -2,8 +2,8 @@
 
 An entry has the time of the stamp before it, if the leader of its term has put its wall clock into
 that stamp (see `core/replica/appender.py`). The entry itself may be up to a stamp interval
-later. Leaders of release 0.4.0 have not. Of their entries it is only known that they lie between
-two stamps.
+later. Stored logs may have stamps without a wall clock. Of the entries after those it is only known
+that they lie between two stamps.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class Driver(Protocol):
         """Change the desired state of a unit."""
 
     def launch_once(self, name: str) -> None:
-        """Keep a launched unit from starting again when it moves; older daemons reject this."""
+        """Keep a launched unit from starting again when it moves; fleet's daemon rejects this."""
 
     def destroy(self, name: str) -> None:
         """Remove a unit, which stops it."""

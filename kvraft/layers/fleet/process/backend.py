@@ -1,7 +1,7 @@
 """Runs units without systemd: each has a small supervising process, its runner.
 
 Runners outlive fleetd, and nothing supervises them. All state is in each unit's directory (see
-`unit_directory`), so a new fleetd finds everything unchanged, also the runners of an older release.
+`unit_directory`), so a new fleetd finds everything unchanged, also after an upgrade.
 After a reboot all units count as stopped.
 
 A unit may depend on other units of the same machine. Any other service that it names, such as

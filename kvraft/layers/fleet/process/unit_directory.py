@@ -78,8 +78,7 @@ class Status(NamedTuple):
     processes: tuple[Process, ...] = ()  # the commands other than the main one
     asked: bool = False  # a stop was requested
     restarts: int = 0
-    # The last attempt failed before the unit became active, and a restart was scheduled. Runners
-    # before 0.15.0 do not report this.
+    # The last attempt failed before the unit became active, and a restart was scheduled.
     start_failed: bool = False
     private: str = ""  # see `execution.make_private_tmp`
     # The monotonic times of recent starts, which count towards the start limit.
@@ -231,10 +230,7 @@ class UnitDirectory:
         """True if this release has translated or rejected the unit file."""
         if not self.can_run():
             return self.read(REJECTION) is not None
-        stored = self.plan()
-        # Releases before 0.15.0 stored an empty directory name as `/run/` or `/run/.`.
-        may_have_empty_name = any(each.path.endswith(("/", "/.")) for each in stored.folders)
-        return stored.format == plan.PLAN_FORMAT and not may_have_empty_name
+        return self.plan().format == plan.PLAN_FORMAT
 
     def plan(self) -> Plan:
         """Read the unit's plan. Raises FileNotFoundError if there is none."""

@@ -72,7 +72,8 @@ function interpret(body, ownFault) {
     (sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0),
     0,
   );
-  let outage = self?.alarm && rejectsWrites(self) && `${self.name} rejects writes: ${self.alarm}`;
+  let outage =
+    self?.alarm && self.report.rejectsWrites && `${self.name} rejects writes: ${self.alarm}`;
   if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) {
     outage = "No quorum: writes fail, and reads may be stale.";
   } else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
@@ -92,9 +93,6 @@ function interpret(body, ownFault) {
 
 /** All members have the same keys, so this alarm is the cluster's. */
 const isQuotaAlarm = (text) => text?.includes("NOSPACE");
-
-/** Members before 0.15.0 omit the field, and have an alarm only while they reject writes. */
-const rejectsWrites = ({ report }) => report.rejectsWrites ?? true;
 
 /** An observer that no member lists any longer stays below its last source for a while. */
 function addObservers(members, leader, isConnected) {
@@ -134,7 +132,7 @@ function roleOf(member, leader, isConnected) {
 function stateOf(member, leader) {
   if (member.fault && member.isLearner && !member.clientURLs.length) return ["warn", "not started"];
   if (member.fault) return ["bad", member.fault];
-  if (member.alarm && rejectsWrites(member)) return ["bad", "rejects writes"];
+  if (member.alarm && member.report.rejectsWrites) return ["bad", "rejects writes"];
   const [tone, state] = replicationState(member, leader);
   // A member that is catching up has an alarm too, but its progress is more informative.
   return member.alarm && tone === "good" ? ["bad", "unhealthy"] : [tone, state];
@@ -145,7 +143,7 @@ function replicationState(member, leader) {
   if (!leader || member.report?.raft.lead === "0") return ["warn", "no leader"];
   const raft = leader.report?.raft;
   const progress = raft?.progress[member.id];
-  // The leader's report is pending, or it runs an earlier release.
+  // The leader's report is pending.
   if (!progress) return ["good", "connected"];
   if (progress.state === "ProgressStateSnapshot") return ["warn", "loading a snapshot"];
   return lagState(raft.commit - progress.match);

@@ -70,7 +70,7 @@ export async function countV2Keys({ self, v2Index }) {
   v2Keys.nextAt = now + Math.min(MAX_COUNT_PAUSE_MS, COUNT_IDLE_FACTOR * (now - startedAt));
 }
 
-/** The size and the position of each key space. A member of an earlier release omits some. */
+/** The size and the position of each key space that the member serves. */
 function keyFacts({ v2Index, v3Keys, v3Revision }) {
   const nodes =
     v2Keys.count > 1 ? `${number(v2Keys.count)} keys and directories` : count(v2Keys.count, "key");

@@ -1,5 +1,5 @@
 // Runs once for all tabs of a member, where the browser has shared workers. A tab may meet the
-// worker of an earlier release: if you change their messages, rename the worker in live.js.
+// worker from before an upgrade: if you change their messages, rename the worker in live.js.
 
 import { serve } from "./feed.js";
 
