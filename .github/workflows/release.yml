@@ -51,7 +51,7 @@ jobs:
       - run: apt-get update -qq && apt-get install -qq -y ca-certificates git
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the fault matrix upgrades from earlier releases
+          fetch-depth: 0 # the fault matrix upgrades from the previous release
           persist-credentials: false
       - uses: ./.github/actions/prepare
       # It installs conda-forge's build of Python.

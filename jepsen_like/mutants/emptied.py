@@ -55,7 +55,7 @@ def _returns(name: str, result: bool) -> Callable[[], list[Patch]]:
 
 
 def _blank_voter_publishes() -> list[Patch]:
-    """The leader accepts the record too, as the leaders of releases before 0.17.0 do."""
+    """The leader accepts the record too."""
     return _returns("may_report_start", True)() + _returns("may_take_proposals", True)()
 
 

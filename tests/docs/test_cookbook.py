@@ -302,7 +302,7 @@ async def test_error_of_a_job_ends_the_worker_and_keeps_the_job(kind):
         assert len((await site.read("/jobs")).nodes) == 1
 
 
-# The manual of 0.14.0 had this claim, and advised: "If it has your value, the write was applied".
+# Two tempting recipes that are wrong. Both take "it has my value" for "my write was applied".
 SHARED_VALUE = """
 async with client.claim("/roles/scheduler", "host-1", ttl=10):
     print((await client.get("/roles/scheduler")).value)

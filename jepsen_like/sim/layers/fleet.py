@@ -518,7 +518,7 @@ async def restarts(sim: FleetSim) -> None:
         for each in (host, control):
             each.backend.fire()
         await host.kill()
-        # An earlier release saves nothing, so the result is exact only while its keys exist.
+        # fleet's own daemon saves nothing, so the result is exact only while its keys exist.
         is_upgrade = rng.random() < 0.3
         if is_upgrade:
             host.handover.remove()

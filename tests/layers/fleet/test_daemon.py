@@ -193,7 +193,7 @@ def service(options):
 
 
 async def restart(host, absent_s, is_upgrade, meanwhile=None):
-    """Restart a daemon; return what the new one does. An earlier release leaves no handover."""
+    """Restart a daemon; return what the new one does. fleet's own daemon leaves no handover."""
     await asyncio.sleep(3)
     await host.kill()
     if is_upgrade:

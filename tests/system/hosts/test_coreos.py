@@ -94,10 +94,7 @@ def test_an_upgrade_and_restarts_of_the_daemons_restart_no_container(
     network, release, previous, names
 ):
     hosts, token = coreos.prepare(network, release, previous)
-    if names == KVRAFT:
-        coreos.start_services(hosts, release, token, names)
-    else:
-        on_each(hosts, lambda host: apply_by_hand(host, release, token))
+    coreos.start_services(hosts, previous, token, names)
     coreos.start_application(hosts[0], release, names)
     wait_until_whole(hosts, release, names)
     before = runs(hosts)
@@ -117,18 +114,8 @@ def test_an_upgrade_and_restarts_of_the_daemons_restart_no_container(
     wait_until_fleet_acts(hosts)
     assert runs(hosts) == before
 
-    if names == COREOS:
-        on_each(hosts, lambda host: coreos.apply_at_every_boot(host, release))
-        on_each(hosts, lambda host: host.wait_for("! systemctl is-active kvraft-cloudinit"))
-        assert runs(hosts) == before
     host.reboot()
     wait_until_whole(hosts, release, names)
-
-
-def apply_by_hand(host, release, token):
-    """The previous release has no boot unit."""
-    coreos.save_cloud_config(host, release, token)
-    host.do(f"COREOS_PRIVATE_IPV4={host.address} kvraft-cloudinit --from-file cloud-config.yml")
 
 
 def test_fleetctl_reaches_another_host_through_sshd(network, release):

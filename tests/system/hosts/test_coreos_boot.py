@@ -39,9 +39,7 @@ def test_a_host_returns_after_a_reboot(network, release):
     host = host_with_document(network, release)
     host.do("COREOS_PRIVATE_IPV4=10.0.0.1 kvraft-cloudinit --from-file cloud-config.yml")
     host.do("etcdctl set /greeting hello")
-    # The page of 0.16.0 names no further step.
-    if "kvraft-cloudinit.service" in release.page("cloud-config"):
-        coreos.apply_at_every_boot(host, release)
+    coreos.apply_at_every_boot(host, release)
     host.reboot()
     wait_until_applied(host)
     assert state(host, "etcd2") == ["active"]

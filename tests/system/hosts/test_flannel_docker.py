@@ -2,7 +2,7 @@
 
 from tests.system.hosts import overlay
 from tests.system.hosts.manual import on_each, paste
-from tests.system.hosts.overlay import DROP_IN, SETTINGS, drop_in
+from tests.system.hosts.overlay import SETTINGS, drop_in
 
 CONTAINER = "docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' web"
 DAEMON = "systemctl show -P InvocationID kvraft-flanneld"
@@ -81,8 +81,6 @@ def test_an_upgrade_changes_no_container_and_no_rule_of_docker_26(network, relea
         # This rule of the operator has the form of Docker 28's.
         host.do("iptables -t raw -A PREROUTING -d 10.5.0.9 ! -i docker0 -j DROP")
         before, daemon = host.do(f"{CONTAINER}; {RULES}"), host.do(DAEMON)
-        host.write(DROP_IN, drop_in(release))
-        paste(host, "systemctl daemon-reload")
         release.copy_packages(host)
         paste(host, "apt-get install --reinstall ./kvraft*.deb")
         host.wait_until_idle()

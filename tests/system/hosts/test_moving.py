@@ -220,9 +220,11 @@ def test_a_moved_cluster_survives_failures_and_goes_back(network, release):
     check_serving(hosts, "etcd", "last")
 
 
-def test_an_etcd_that_has_come_back_is_stopped_and_its_writes_are_saved(network, release, previous):
-    hosts = etcd_cluster(network, previous)
-    move(hosts, previous)
+def test_an_etcd_that_has_come_back_is_stopped_and_its_writes_are_saved(network, release):
+    hosts = etcd_cluster(network, release)
+    move(hosts, release)
+    unguard = "rm /etc/systemd/system/etcd.service.d/moved.conf; systemctl daemon-reload"
+    on_each(hosts, lambda host: host.do(unguard))
     write(hosts, "new")
     add_clients(hosts, "etcd")
     # At a boot, etcd wins the ports only because it starts faster.
@@ -246,9 +248,8 @@ def test_an_etcd_that_has_come_back_is_stopped_and_its_writes_are_saved(network,
     paste(chosen, release.block(REFERENCE, "restore-keys"))
     assert read(hosts, "/app/orders") == ["stray", "stray"]
 
-    release.copy_packages(*hosts)
     for host in hosts:
-        host.do("systemctl start Requires; apt install ./kvraft_*.deb")
+        host.do("systemctl start Requires; apt install --reinstall ./kvraft_*.deb")
     check_serving(hosts, "kvraft", "new")
     reboot_in_turn(hosts)
     check_serving(hosts, "kvraft", "new")

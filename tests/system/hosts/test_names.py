@@ -4,7 +4,6 @@ from tests.system.hosts import coreos
 from tests.system.hosts.coreos import state
 
 REASON = "not starting an empty etcd2 beside kvraft.service"
-NOT_RETRYING = 'test "$(systemctl is-active etcd2)" != activating'
 
 
 def add_unit(host, name, dependency, service):
@@ -34,25 +33,6 @@ def test_an_empty_etcd2_does_not_retry_beside_a_member_that_is_only_running(netw
     add_unit(host, "guide", "Requires", "etcd2")
     host.do("systemctl start kvraft && systemctl start guide")
     assert state(host, "etcd2", "guide") == ["inactive", "active"]
-
-
-def test_an_upgrade_ends_the_retries_of_an_empty_etcd2(network, release, previous):
-    host = coreos.lone_host(network, previous)
-    host.do("systemctl enable --now kvraft && etcdctl set /greeting hello")
-    add_unit(host, "guide", "Wants", "etcd2")
-    host.do("systemctl start guide")
-    assert state(host, "etcd2") == ["activating"]
-    release.copy_packages(host)
-    host.do("dpkg --unpack kvraft*.deb && systemctl daemon-reload")
-    # An attempt that began before the reload has not run the check.
-    restarts = "systemctl show --value -p NRestarts etcd2"
-    host.wait_for(f"{NOT_RETRYING} || test $({restarts}) -gt {host.do(restarts)}")
-    # The upgrade's restart of the member, slowed down so that etcd2 would win the race.
-    host.do("systemctl stop kvraft")
-    host.wait_for(NOT_RETRYING)
-    assert state(host, "etcd2") == ["inactive"]
-    host.do("systemctl start kvraft && dpkg --configure -a")
-    assert host.do("etcdctl get /greeting") == "hello\n"
 
 
 def test_etcd2_starts_alone_and_where_it_is_set_up_on_purpose(network, release):

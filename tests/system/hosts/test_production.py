@@ -277,7 +277,6 @@ def test_an_upgraded_cluster_survives_a_reboot_a_crash_and_a_power_cut(network, 
     members, admin = set_up(network, previous)
     write_keys(admin, "blue")
     set_up_monitoring_and_backups(previous, admin)
-    paste(admin, "apt install cron")  # from the upgrade notes
     make_daily_jobs_due(admin)
     with losing_no_write(admin):
         upgrade(release, members, admin)

@@ -149,7 +149,7 @@ def test_error_names_the_oldest_moment_and_that_one_works(cluster, until, tmp_pa
 
 
 def test_undated_changes_count_only_before_an_earlier_stamp(cluster, until, run):
-    """As a leader of 0.4.0 writes them: it stamps only for TTLs, and without its wall clock."""
+    """As in a stored log whose leader stamped only for TTLs, and without its wall clock."""
     begin_ns, last = cluster.clock.wall_ns(), cluster[1].applied_index
     requests = [
         Request(Op.SET, b"/a"),

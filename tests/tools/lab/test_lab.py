@@ -137,7 +137,7 @@ def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
         assert lab.run("enter", "central1", "timeout", "20", *at_bridge) == "1\n"
     edit = "sudo sed -i s/role=central/role=edited/ $KVRAFT_LAB_ROOT/usr/share/oem/cloud-config.yml"
     assert lab.run("enter", "central1", "sh", "-c", edit) == ""
-    # The commands on a disk from 0.9.0 lack the host's addresses.
+    # The commands on a stored disk may lack the host's addresses.
     edit = "sed -i /COREOS_P/d $(command -v coreos-cloudinit)"
     assert lab.run("enter", "central1", "sh", "-c", edit) == ""
     lab.run("kill", "central1")
