@@ -26,7 +26,7 @@ def wait_for_refusal(members):
 
 
 def value_at(member):
-    return member.call("GET", "/v2/keys/k?quorum=true").document["node"]["value"]
+    return member.call("GET", "/v2/keys/k?quorum=true").body["node"]["value"]
 
 
 @pytest.mark.ci

@@ -36,7 +36,7 @@ from kvraft.server.transport.handshake import (
     read_upgrade_response,
     upgrade_request,
 )
-from kvraft.server.transport.protocols import IncompatibleProtocol
+from kvraft.server.transport.protocols import TOO_OLD, refusal
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -309,9 +309,6 @@ async def query_peer(
         # so a slow response is worth waiting for.
         async with asyncio.timeout(max(timeout_s, MEMBERS_RESPONSE_S)):
             return await _fetch_documents(url, context)
-    except IncompatibleProtocol as error:
-        _incompatible_peers.update(str(error))
-        return None
     except (OSError, HandshakeError, ValueError, RecursionError):
         return None
 
@@ -327,7 +324,7 @@ async def is_listening(url: str, timeout_s: float) -> bool:
 
 
 async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteCluster:
-    """Fetch a peer's members, version and callers. Raises as `fetch` and `read_callers`."""
+    """Fetch a peer's members, version and callers. Raises as `fetch`, or ValueError."""
     listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
     version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
     try:
@@ -342,13 +339,12 @@ async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteClu
 
 
 def read_callers(body: bytes) -> tuple[frozenset[int], frozenset[int]]:
-    """Parse the callers and the published members. Raises ValueError, IncompatibleProtocol."""
+    """Parse the callers and the published members at `CALLERS_PATH`. Raises ValueError."""
     document = json.loads(body)
     fields = document if isinstance(document, dict) else {}
-    callers = _read_ids(fields.get("callers"))
-    if "published" not in fields:
-        raise IncompatibleProtocol
-    return callers, _read_ids(fields["published"])
+    if fields.keys() == {"callers"}:
+        _incompatible_peers.update(refusal(TOO_OLD))
+    return _read_ids(fields.get("callers")), _read_ids(fields.get("published"))
 
 
 def _read_ids(value: object) -> frozenset[int]:

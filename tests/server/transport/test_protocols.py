@@ -18,7 +18,7 @@ from kvraft.server.transport.handshake import (
     upgrade_request,
     with_marks,
 )
-from kvraft.server.transport.protocols import PROTOCOL_LINE, IncompatibleProtocol, common_protocol
+from kvraft.server.transport.protocols import PROTOCOL_LINE, peer_protocols, refusal
 from tests.core.store.histories import marks_at
 from tests.server.transport.members import (
     HELLO,
@@ -43,10 +43,11 @@ def speaking(numbers, head):
 
 
 @pytest.mark.parametrize(
-    ("header", "protocol"), [(None, 1), (b"1", 1), (b"2", 2), (b"2, 1", 2), (b"3, 2", 2)]
+    ("header", "theirs"), [(None, (1,)), (b"1", (1,)), (b"2, 1", (2, 1)), (b"3,2", (3, 2))]
 )
-def test_the_highest_common_protocol_is_chosen(header, protocol):
-    assert common_protocol(header, lacks_marks=False) == protocol
+def test_a_peer_with_a_common_protocol_is_accepted(header, theirs):
+    assert peer_protocols(header, lacks_marks=False) == theirs
+    assert refusal(theirs) == ""
 
 
 @pytest.mark.parametrize(
@@ -59,19 +60,15 @@ def test_the_highest_common_protocol_is_chosen(header, protocol):
     ],
 )
 def test_a_refusal_names_the_numbers_and_the_release_to_install(header, advice):
-    with pytest.raises(IncompatibleProtocol) as caught:
-        common_protocol(header, lacks_marks=True)
-    assert str(caught.value).endswith(f"speaks peer protocol 2 and 1, but its peer {advice}")
+    reason = refusal(peer_protocols(header, lacks_marks=True))
+    assert reason.endswith(f"speaks peer protocol 2 and 1, but its peer {advice}")
 
 
 @given(st.binary(max_size=30) | st.from_regex(rb"[0-9, ]{0,30}", fullmatch=True))
-def test_any_header_gives_a_protocol_that_it_lists_or_is_refused(header):
-    try:
-        protocol = common_protocol(header, lacks_marks=False)
-    except IncompatibleProtocol:
-        assert header not in (b"1", b"2")
-    else:
-        assert b"%d" % protocol in header
+def test_any_header_lists_a_common_protocol_or_gets_a_short_refusal(header):
+    reason = refusal(peer_protocols(header, lacks_marks=False))
+    assert len(reason) < 200
+    assert reason or b"1" in header or b"2" in header
 
 
 @pytest.mark.asyncio
