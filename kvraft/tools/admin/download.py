@@ -131,32 +131,15 @@ def _request_backup(endpoint: str, source: BackupSource) -> Connection:
     headers = []
     if user := source.user or unquote(urlsplit(endpoint).netloc.rpartition("@")[0]):
         headers.append(("Authorization", basic_auth(user)))
-    query = "" if source.local else "?quorum=true"
-    prefixes = _path_prefixes(endpoint)
-    for prefix in prefixes:
-        target = f"{prefix}/v2/admin/backup{query}"
-        connection = get(
-            endpoint, target, source.cap_timeout(source.timeout_s), headers, source.context
-        )
-        if (status := connection.response.status) == 200:
-            # The path may be a misspelled route to another cluster.
-            if prefixes[0] not in (prefix, f"{prefix}/v2"):
-                _log.warning("warning: no backup below %s; using %s", prefixes[0], target)
-            return connection
+    target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
+    connection = get(
+        endpoint, target, source.cap_timeout(source.timeout_s), headers, source.context
+    )
+    if (status := connection.response.status) != 200:
         with closing(connection):
             body = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
-        if status != 404:
-            break
-    raise DownloadFailed(_describe_error_response(status, body, user))
-
-
-def _path_prefixes(endpoint: str) -> list[str]:
-    """Return the paths below which the endpoint may serve the API, in the order to try them.
-
-    A path is a route of a reverse proxy, or a part of the API that was copied with the URL.
-    """
-    path = re.sub(r"/v2/(keys|members|stats|auth|admin)(/.*)?$", "", path_prefix(endpoint))
-    return list(dict.fromkeys((path, path.removesuffix("/v2") if path.endswith("/v2") else "")))
+        raise DownloadFailed(_describe_error_response(status, body, user))
+    return connection
 
 
 class _TeeReader:
