@@ -194,7 +194,7 @@ def test_empty_and_odd_names_in_a_unit_change_nothing(root):
             for name in ("..", "a/..", "/", "%i/", "%i/%i", "%t", "%i:a")
         },
         **{f"RuntimeDirectory={name}": "failed" for name in ("link", "link/%i", "link/.")},
-        # Earlier releases have stored these paths.
+        # A stored plan may have these paths.
         **{f"RuntimeDirectory=%i\n# stored: {path}": "dead" for path in ("/run/", "/run/.")},
         "RuntimeDirectory=%i own/%i\nExecStartPre=/bin/touch /run/own/pid": "dead",
         "StateDirectory=%i own/%i": "dead",

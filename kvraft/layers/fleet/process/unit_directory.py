@@ -230,7 +230,10 @@ class UnitDirectory:
         """True if this release has translated or rejected the unit file."""
         if not self.can_run():
             return self.read(REJECTION) is not None
-        return self.plan().format == plan.PLAN_FORMAT
+        stored = self.plan()
+        # A stored plan may have an empty directory name as `/run/`, which a stop would empty.
+        may_have_empty_name = any(each.path.endswith(("/", "/.")) for each in stored.folders)
+        return stored.format == plan.PLAN_FORMAT and not may_have_empty_name
 
     def plan(self) -> Plan:
         """Read the unit's plan. Raises FileNotFoundError if there is none."""
