@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from hpack import Encoder
 
-from kvraft.server.http import http2
+from kvraft.server.http import http2_frames as h2
 
 _WINDOW: Final = 1 << 30
 _FRAME_HEADER: Final = struct.Struct(">IBI")  # length and type, flags, stream
@@ -79,8 +79,8 @@ class Channel(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         window = _WINDOW.to_bytes(4, "big")
-        self._send(http2.PREFACE + frame(http2.SETTINGS, 0, 0, b"\0\4" + window))
-        self._send(frame(http2.WINDOW_UPDATE, 0, 0, window))
+        self._send(h2.PREFACE + frame(h2.SETTINGS, 0, 0, b"\0\4" + window))
+        self._send(frame(h2.WINDOW_UPDATE, 0, 0, window))
 
     def connection_lost(self, exc: Exception | None) -> None:
         waiters: list[asyncio.Future[Any]] = [call.response for call in self._calls.values()]
@@ -121,14 +121,14 @@ class Channel(asyncio.Protocol):
         for stream, call in list(self._sending.items()):
             while call.unsent:
                 window = min(self._window, self._initial_window + call.credit)
-                size = min(len(call.unsent), http2.MAX_FRAME_BYTES, window)
+                size = min(len(call.unsent), h2.MAX_FRAME_BYTES, window)
                 if size <= 0:
                     break
                 payload, call.unsent = bytes(call.unsent[:size]), call.unsent[size:]
                 self._window -= size
                 call.credit -= size
-                flags = http2.END_STREAM if call.is_unary and not call.unsent else 0
-                self._send(frame(http2.DATA, flags, stream, payload))
+                flags = h2.END_STREAM if call.is_unary and not call.unsent else 0
+                self._send(frame(h2.DATA, flags, stream, payload))
             if not call.unsent:
                 del self._sending[stream]
 
@@ -155,10 +155,10 @@ class Channel(asyncio.Protocol):
             self._blocks.clear()  # new table entries shift the indices
             block = self._encoder.encode(fields)
             self._blocks[path, has_timeout] = self._encoder.encode(fields)
-        frames = [frame(http2.HEADERS, http2.END_HEADERS, stream, block)]
-        for at in range(0, len(body), http2.MAX_FRAME_BYTES):
-            end = at + http2.MAX_FRAME_BYTES
-            frames.append(frame(http2.DATA, flags * (end >= len(body)), stream, body[at:end]))
+        frames = [frame(h2.HEADERS, h2.END_HEADERS, stream, block)]
+        for at in range(0, len(body), h2.MAX_FRAME_BYTES):
+            end = at + h2.MAX_FRAME_BYTES
+            frames.append(frame(h2.DATA, flags * (end >= len(body)), stream, body[at:end]))
         return stream, b"".join(frames)
 
     def _send(self, data: bytes) -> None:
@@ -174,7 +174,7 @@ class Channel(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._received += len(data)
         if self._received > _WINDOW // 2:
-            self._send(frame(http2.WINDOW_UPDATE, 0, 0, (_WINDOW // 2).to_bytes(4, "big")))
+            self._send(frame(h2.WINDOW_UPDATE, 0, 0, (_WINDOW // 2).to_bytes(4, "big")))
             self._received -= _WINDOW // 2
         data, at = self._input + data, 0
         while at + 9 <= len(data):
@@ -187,27 +187,27 @@ class Channel(asyncio.Protocol):
         self._input = data[at:]
 
     def _on_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        if kind == http2.DATA:
+        if kind == h2.DATA:
             self._calls[stream].on_data(payload)
-        elif kind == http2.RST_STREAM or (kind == http2.HEADERS and flags & http2.END_STREAM):
+        elif kind == h2.RST_STREAM or (kind == h2.HEADERS and flags & h2.END_STREAM):
             self._sending.pop(stream, None)
             call = self._calls.pop(stream, None)
             if call is None or call.response.done():
                 return
-            if call.parts and kind == http2.HEADERS:  # both servers send a message only on success
+            if call.parts and kind == h2.HEADERS:  # both servers send a message only on success
                 call.response.set_result(b"".join(call.parts)[5:])
             else:
                 call.response.set_exception(ConnectionError(f"the call failed: {payload!r}"))
-        elif kind == http2.WINDOW_UPDATE:
+        elif kind == h2.WINDOW_UPDATE:
             if stream == 0:
                 self._window += int.from_bytes(payload, "big")
             elif stream in self._calls:
                 self._calls[stream].credit += int.from_bytes(payload, "big")
             self._send_requests()
-        elif kind == http2.PING and not flags & http2.ACK:
-            self._send(frame(http2.PING, http2.ACK, 0, payload))
-        elif kind == http2.SETTINGS and not flags & http2.ACK:
-            self._send(frame(http2.SETTINGS, http2.ACK, 0))
+        elif kind == h2.PING and not flags & h2.ACK:
+            self._send(frame(h2.PING, h2.ACK, 0, payload))
+        elif kind == h2.SETTINGS and not flags & h2.ACK:
+            self._send(frame(h2.SETTINGS, h2.ACK, 0))
             settings = {
                 payload[at + 1]: int.from_bytes(payload[at + 2 : at + 6], "big")
                 for at in range(0, len(payload), 6)

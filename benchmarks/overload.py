@@ -25,7 +25,7 @@ from benchmarks.v3 import EVERYTHING, KV, TXN_PUTS, VALUE, key_of, v3_cluster
 from jepsen_like.cluster.members import Member, raise_file_limit
 from kvraft.core.mvcc import messages as m
 from kvraft.lib.protobuf import encode
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 
 OPTIONS: Final = {
     "seconds": Option(3.0, "duration of each flood in seconds"),

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-__all__ = ["Histogram", "exponential_buckets"]
-
 
 def exponential_buckets(first: float, count: int) -> tuple[float, ...]:
     """Return `count` bucket bounds from `first` on, each twice the one before."""

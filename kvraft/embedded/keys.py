@@ -80,11 +80,6 @@ class DirectKeys(KeyMethods):
             )
         return running
 
-    def _member_for_barrier(self) -> RunningMember:
-        """As `_member_on_this_loop`, except that a sole member's read barrier does not wait."""
-        running = self.running_member
-        return running if running.replica.is_fresh() else self._member_on_this_loop()
-
     @property
     @abstractmethod
     def running_member(self) -> RunningMember:
@@ -176,7 +171,7 @@ class DirectKeys(KeyMethods):
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
         done: asyncio.Future[Unavailable | None] = asyncio.get_running_loop().create_future()
         deliver = partial(set_result_if_pending, done)
-        self._member_for_barrier().member.read_barrier(deliver)
+        self._member_on_this_loop().member.read_barrier(deliver)
         problem = await self._wait_for(done, deliver)
         if problem is not None:
             raise ReadFailed(problem.cause)

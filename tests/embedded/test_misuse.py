@@ -26,6 +26,8 @@ async def on_another_loop(coroutine):
 CALLS = {
     "submit": lambda node: node.submit(b"x"),
     "set": lambda node: node.set("/a", "new"),
+    "quorum read": lambda node: node.get("/a", quorum=True),
+    "read_barrier": lambda node: node.read_barrier(),
     "wait": lambda node: node.wait("/a"),
     "lock": lambda node: node.lock("a").acquire(),
 }
@@ -42,16 +44,10 @@ async def test_call_from_another_event_loop_is_rejected_before_it_writes(call):
         assert (await on_another_loop(node.get("/a"))).value == "old"
 
 
-async def test_quorum_reads_from_another_event_loop_work_only_at_a_sole_member():
-    async with kvraft.Node() as node:
-        await node.set("/a", "old")
-        assert (await on_another_loop(node.get("/a", quorum=True))).value == "old"
-        assert await on_another_loop(node.health())
+async def test_leave_from_another_event_loop_is_rejected():
     async with kvraft.Cluster(2) as cluster:
-        node = cluster.nodes[0]
-        for call in (node.read_barrier, node.leave):
-            with pytest.raises(RuntimeError, match="belongs to the event loop"):
-                await on_another_loop(call())
+        with pytest.raises(RuntimeError, match="belongs to the event loop"):
+            await on_another_loop(cluster.nodes[0].leave())
 
 
 async def test_health_can_be_checked_from_another_event_loop(monkeypatch):

@@ -4,7 +4,7 @@ from urllib.parse import unquote
 
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import encode_block
 from tests.server.http import frames
 from tests.support.loops import until

@@ -6,11 +6,8 @@ import shlex
 import sys
 from importlib import import_module
 from types import ModuleType
-from typing import Final
 
 from kvraft.errors import CallerError
-
-_DISTRIBUTIONS: Final = {"dbus_fast": "dbus-fast"}  # where the names differ
 
 
 class NotInstalled(CallerError):
@@ -30,5 +27,5 @@ def missing_library_text(package: str, purpose: str) -> str:
 
     It names the library, not the extra: kvraft is on no package index.
     """
-    command = [sys.executable, "-m", "pip", "install", _DISTRIBUTIONS.get(package, package)]
+    command = [sys.executable, "-m", "pip", "install", package.replace("_", "-")]
     return f"{purpose} needs {package}, which is not installed; run {shlex.join(command)}"

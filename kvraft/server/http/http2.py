@@ -36,49 +36,36 @@ from kvraft.server.http.header_blocks import (
     encode_block,
 )
 from kvraft.server.http.http2_flow import (
-    CONNECTION_WINDOW_BYTES,
     WRITE_SLICE_BYTES,
     FlowControl,
     StreamFlow,
 )
 from kvraft.server.http.http2_frames import (
     ACK,
-    BANDWIDTH_PING_DELAY_BYTES,
-    BANDWIDTH_PING_DELAY_S,
     CANCEL,
     COMPRESSION_ERROR,
     CONNECTION,
     CONTINUATION,
     DATA,
     ENABLE_PUSH,
-    END_HEADERS,
     END_STREAM,
     ENHANCE_YOUR_CALM,
     FLOW_CONTROL_ERROR,
-    FRAME_SIZE_ERROR,
-    GOAWAY,
-    HAS_PRIORITY,
     HEADER_TABLE_SIZE,
     HEADERS,
     INITIAL_WINDOW_SIZE,
     INTERNAL_ERROR,
     MAX_CONCURRENT_STREAMS,
-    MAX_CONTINUATIONS,
     MAX_FRAME_BYTES,
     MAX_FRAME_SIZE,
     MAX_HEADER_LIST_SIZE,
     MAX_INT31,
     NO_ERROR,
     NO_FLAGS,
-    PADDED,
     PING,
     PREFACE,
-    PRIORITY,
     PROTOCOL_ERROR,
-    PUSH_PROMISE,
-    READ_ONLY_PREFACE,
     REFUSED_STREAM,
-    RELAYED_PREFACE,
     RST_STREAM,
     SETTING,
     SETTINGS,
@@ -88,7 +75,6 @@ from kvraft.server.http.http2_frames import (
     Frame,
     FrameReader,
     FrameWriter,
-    split_block,
     uint31,
 )
 from kvraft.server.http.limits import (
@@ -103,17 +89,6 @@ from kvraft.server.http.tls_transport import half_close, send_queue_bytes
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
-
-# With the names of framing and flow control that a client of this server needs.
-__all__ = [
-    "ACK", "BANDWIDTH_PING_DELAY_BYTES", "BANDWIDTH_PING_DELAY_S", "CANCEL", "COMPRESSION_ERROR",
-    "CONNECTION_WINDOW_BYTES", "CONTINUATION", "DATA", "END_HEADERS", "END_STREAM",
-    "ENHANCE_YOUR_CALM", "FLOW_CONTROL_ERROR", "FRAME_SIZE_ERROR", "GOAWAY", "GRPC_HEADERS",
-    "HAS_PRIORITY", "HEADERS", "INTERNAL_ERROR", "MAX_CONTINUATIONS", "MAX_FRAME_BYTES", "NO_ERROR",
-    "PADDED", "PING", "PREFACE", "PRIORITY", "PROTOCOL_ERROR", "PUSH_PROMISE", "READ_ONLY_PREFACE",
-    "REFUSED_STREAM", "RELAYED_PREFACE", "RST_STREAM", "SETTINGS", "STREAM_CLOSED", "WINDOW_UPDATE",
-    "WRITE_SLICE_BYTES", "Http2Connection", "Stream", "StreamHandler", "grpc_status", "split_block",
-]  # fmt: skip
 
 # The limit of streams per connection is generous, because each watch may hold a stream for days.
 MAX_STREAMS: Final = 8192

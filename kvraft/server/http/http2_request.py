@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from httptools import HttpResponseParser
 
 from kvraft.server.http.header_blocks import encode_block
-from kvraft.server.http.http2 import INTERNAL_ERROR, PROTOCOL_ERROR, Stream
+from kvraft.server.http.http2 import Stream
+from kvraft.server.http.http2_frames import INTERNAL_ERROR, PROTOCOL_ERROR
 from kvraft.server.http.response import LAST_CHUNK, OVERLOADED, encode_chunk
 
 if TYPE_CHECKING:

@@ -14,7 +14,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
 from kvraft.lib.grpc_codes import Code
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2, http2_flow
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import EMPTY_TABLE, encode_block
 from kvraft.server.http.http2_flow import CREDIT_BYTES
 from kvraft.server.http.http2_frames import (
@@ -33,8 +34,8 @@ if TYPE_CHECKING:
 # larger, and must not exceed a member's own stream window.
 WINDOW_BYTES: Final = 256 << 10
 
-_LOST: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")
-_LOOP: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: an endpoint of a proxy is another proxy")
+_LOST: Final = http2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")
+_LOOP: Final = http2.grpc_status(Code.UNAVAILABLE, "proxy: an endpoint of a proxy is another proxy")
 
 
 class CallRelays:
@@ -43,12 +44,12 @@ class CallRelays:
     def __init__(self, port: Port, new_relay: Callable[[Port], Relay]) -> None:
         self._port = port
         self._new_relay = new_relay
-        self._links: dict[h2.Http2Connection, _MemberLink] = {}
+        self._links: dict[http2.Http2Connection, _MemberLink] = {}
 
-    def open_call(self, stream: h2.Stream) -> _Call | None:
+    def open_call(self, stream: http2.Stream) -> _Call | None:
         client = stream.connection
         if client.preface != h2.PREFACE:
-            stream.end(h2.GRPC_HEADERS + _LOOP)
+            stream.end(http2.GRPC_HEADERS + _LOOP)
             return None
         link = self._links.get(client)
         if link is None or not link.accepts_calls:
@@ -56,7 +57,7 @@ class CallRelays:
             client.on_lost = self._forget
         return link.open_call(stream)
 
-    def _forget(self, client: h2.Http2Connection) -> None:
+    def _forget(self, client: http2.Http2Connection) -> None:
         self._links.pop(client).close()
 
 
@@ -82,9 +83,9 @@ class _MemberLink:
         self.send(
             h2.SETTINGS, NO_FLAGS, CONNECTION, SETTING.pack(INITIAL_WINDOW_SIZE, WINDOW_BYTES)
         )
-        self.send_credit(CONNECTION, h2.CONNECTION_WINDOW_BYTES)
+        self.send_credit(CONNECTION, http2_flow.CONNECTION_WINDOW_BYTES)
 
-    def open_call(self, stream: h2.Stream) -> _Call:
+    def open_call(self, stream: http2.Stream) -> _Call:
         self.calls[stream.id] = call = _Call(self, stream)
         block, self._block_prefix = self._block_prefix + encode_block(stream.headers.items()), b""
         for kind, flags, fragment in h2.split_block(block, NO_FLAGS):
@@ -102,7 +103,7 @@ class _MemberLink:
     def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if kind == h2.DATA:
             self._credit_bytes += len(payload)
-            if self._credit_bytes >= h2.CONNECTION_WINDOW_BYTES // 4:
+            if self._credit_bytes >= http2_flow.CONNECTION_WINDOW_BYTES // 4:
                 self.send_credit(CONNECTION, self._credit_bytes)
                 self._credit_bytes = 0
         if stream_id in self.calls:
@@ -136,7 +137,7 @@ class _MemberLink:
             self._port.max_connections -= 1
             self._port.loop.call_soon(relay.connection_lost, None)
             for call in list(self.calls.values()):
-                call.end(_LOST if call.has_headers else h2.GRPC_HEADERS + _LOST)
+                call.end(_LOST if call.has_headers else http2.GRPC_HEADERS + _LOST)
 
     abort = close
 
@@ -158,7 +159,7 @@ class _MemberLink:
 class _Call:
     """Implements `http2.StreamHandler`. Deadlines are the member's."""
 
-    def __init__(self, link: _MemberLink, stream: h2.Stream) -> None:
+    def __init__(self, link: _MemberLink, stream: http2.Stream) -> None:
         self.has_headers = False
         self._link = link
         self._stream = stream

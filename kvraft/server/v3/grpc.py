@@ -12,7 +12,8 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
 from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address, common_name
-from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
+from kvraft.server.http.http2 import GRPC_HEADERS, Stream, grpc_status
+from kvraft.server.http.http2_frames import PREFACE, READ_ONLY_PREFACE
 from kvraft.server.v3.backend import Backend, message_prefix
 from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.compression import decompress

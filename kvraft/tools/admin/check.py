@@ -20,8 +20,7 @@ from urllib.parse import urlsplit
 
 from kvraft.core.ids import format_id
 from kvraft.core.replica import quota
-from kvraft.core.storage import PosixFiles, Storage
-from kvraft.core.storage import datadir_status as datadir_status
+from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.machine import MachineMissing
 from kvraft.errors import StorageError, drop_tracebacks

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import io
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -106,8 +105,8 @@ def _key_bytes(word: str) -> bytes:
 def _list_changes(flags: argparse.Namespace) -> int:
     from kvraft.tools.admin.changes import Listing, Query  # it loads the messages of v3
 
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # its encoding may lack a key's letters
+    # The output's encoding may lack some characters of a key.
+    sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
     try:
         with progress_line() as progress:
             notes = Listing(PosixFiles(), Query(**vars(flags)), progress).write()

@@ -325,7 +325,7 @@ def test_keys_expire_within_a_sync_interval_and_not_early(cluster: Cluster) -> N
     cluster.put(2, b"/a", ttl=2)
     cluster.tick(2000 // TICK_MS - 1)
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [b"v"] * 3
-    cluster.tick(2 + limits.SYNC_INTERVAL_MS // TICK_MS)
+    cluster.tick(2 + limits.EXPIRY_INTERVAL_MS // TICK_MS)
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
 
@@ -382,7 +382,7 @@ def test_wall_clock_jumps_expire_nothing_early_or_late(hours: int) -> None:
     cluster.clock.jump(hours * 3600 * SECOND)
     cluster.tick(9000 // TICK_MS)
     assert cluster.value(1, b"/a") == b"v"
-    cluster.tick(1000 // TICK_MS + 2 + limits.SYNC_INTERVAL_MS // TICK_MS)
+    cluster.tick(1000 // TICK_MS + 2 + limits.EXPIRY_INTERVAL_MS // TICK_MS)
     assert cluster.value(1, b"/a") is None
 
 
@@ -445,7 +445,7 @@ def test_rejoining_member_does_not_expire_ttls_early(cluster: Cluster) -> None:
     cluster.tick(9000 // TICK_MS)
     assert cluster[1].core.role is Role.LEADER
     assert cluster.value(1, b"/a") == b"v"
-    cluster.tick(1000 // TICK_MS + limits.SYNC_INTERVAL_MS // TICK_MS)
+    cluster.tick(1000 // TICK_MS + limits.EXPIRY_INTERVAL_MS // TICK_MS)
     assert cluster.value(1, b"/a") is None
 
 

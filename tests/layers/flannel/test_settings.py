@@ -69,7 +69,7 @@ def test_help_version_and_invalid_flags_exit_with_message(args, variables, code,
     [
         (["-etcd-endpoints", "ftp://a:1"], "must use http or https"),
         (["-etcd-certfile", "/x"], r"must both be present\[key: , cert: /x\]"),
-        (["-etcd-cafile", "/nowhere/x"], "'/nowhere/x'"),
+        (["-etcd-cafile", "/nowhere/x"], "open /nowhere/x: no such file"),
     ],
 )
 def test_invalid_tls_files_are_rejected(args, text):

@@ -143,9 +143,8 @@ def test_unusable_key_is_explained_by_clients_server_and_backup(
             client_context(files.trusted_ca_file, cert, key)
         with pytest.raises(TlsError, match=text):
             Tls.load(files._replace(cert_file=cert, key_file=key), peer=True)
-        with pytest.raises(ssl.SSLError, match=text) as caught:
+        with pytest.raises(ValueError, match=text):
             Client(cert_file=cert, key_file=key)
-        assert text in caught.value.reason
         words = ["--cert", cert, "--key", key, "--out", str(tmp_path / "out")]
         assert backup(["--endpoint", "https://127.0.0.1:1", *words]) == 1
         assert text in capsys.readouterr().err

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import hpack
 
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import encode_block
 from kvraft.server.http.port import Port
 from tests.server.api.wire import FakeTransport

@@ -9,7 +9,7 @@ import pytest
 
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import NORMAL_TIMEOUTS
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http import tls_transport
 from kvraft.server.http.limits import LINGER_TIMEOUT_S
 from kvraft.server.http.listener import listen

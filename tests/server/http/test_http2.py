@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.lib.http.guards import Guards
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2, http2_flow
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import MAX_HEADER_BYTES
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS, MAX_UNSENT_BYTES
 from kvraft.server.http.port import Port
@@ -30,7 +31,7 @@ from tests.server.http.frames import (
 MAX_INT31 = (1 << 31) - 1
 SETTINGS, ACK = Frame(h2.SETTINGS), Frame(h2.SETTINGS, h2.ACK)
 PING, PONG = Frame(h2.PING, 0, 0, b"12345678"), Frame(h2.PING, h2.ACK, 0, b"12345678")
-OK = h2.grpc_status(0, "")
+OK = http2.grpc_status(0, "")
 SHORT_BLOCK = b"\x83\x84\x0f\x10\x10application/grpc"
 UNFINISHED = Frame(h2.HEADERS, 0, 3, block())
 
@@ -160,10 +161,10 @@ CONNECTION_ERRORS = {
     h2.COMPRESSION_ERROR: [[Frame(h2.HEADERS, h2.END_HEADERS, 3, b"\xff")]],
     h2.ENHANCE_YOUR_CALM: [
         *(
-            [frame] * (h2.MAX_IDLE_FRAMES + 1)
+            [frame] * (http2.MAX_IDLE_FRAMES + 1)
             for frame in (PING, SETTINGS, Frame(99), Frame(h2.DATA, 0, 1))
         ),
-        [reset(1)] * (h2.MAX_RESETS + 1),
+        [reset(1)] * (http2.MAX_RESETS + 1),
         [UNFINISHED, *[Frame(h2.CONTINUATION, 0, 3)] * h2.MAX_CONTINUATIONS],
         [UNFINISHED, Frame(h2.CONTINUATION, 0, 3, bytes(MAX_HEADER_BYTES))],
     ],
@@ -244,7 +245,7 @@ def test_stream_window_is_replenished_as_data_is_consumed(client):
 def test_late_frames_are_tolerated_and_their_credit_is_returned(client):
     client.calls[1].stream.end(OK)
     assert client.send() == [trailers(1), reset(1, h2.NO_ERROR)]
-    quarter = h2.CONNECTION_WINDOW_BYTES // 4
+    quarter = http2_flow.CONNECTION_WINDOW_BYTES // 4
     indexing = Frame(h2.HEADERS, h2.END_HEADERS | h2.END_STREAM, 1, b"\x40\x01a\x01b")
     late = *data(1, bytes(quarter)), window_update(1, 1), indexing, reset(1)
     assert client.send(*late) == [window_update(0, quarter)]
@@ -255,13 +256,13 @@ def test_late_frames_are_tolerated_and_their_credit_is_returned(client):
 
 def test_many_ended_streams_may_be_half_closed_at_once(client):
     client.port.open_call = None
-    streams = range(3, 2 * h2.MAX_IDLE_FRAMES + 9, 2)
+    streams = range(3, 2 * http2.MAX_IDLE_FRAMES + 9, 2)
     client.send(*map(headers, streams))
     assert client.send(*(Frame(h2.DATA, h2.END_STREAM, n) for n in streams), PING) == [PONG]
 
 
 def test_ping_limit_resets_every_second_and_on_each_response(client):
-    pings = [PING] * (h2.MAX_IDLE_FRAMES - 1)
+    pings = [PING] * (http2.MAX_IDLE_FRAMES - 1)
     for relief in (lambda: wait(client, 1), lambda: client.calls[1].stream.write([b"x"])) * 2:
         assert client.send(*pings).count(PONG) == len(pings)
         relief()
@@ -307,7 +308,7 @@ def test_input_is_paused_while_the_client_does_not_read(client):
     client.protocol.resume_writing()
     assert PONG in client.send()
     assert (client.reading, client.port.unsent_bytes) == (True, 0)
-    assert client.writes - writes >= (1 << 20) // h2.WRITE_SLICE_BYTES
+    assert client.writes - writes >= (1 << 20) // http2_flow.WRITE_SLICE_BYTES
     client.protocol.pause_writing()
     wait(client, client.port.timeouts.stall_s + 1)
     assert client.aborted
@@ -327,7 +328,12 @@ def test_a_stalled_stream_ends_with_a_status_that_clients_retry(client, others_b
 
 @pytest.mark.parametrize(
     ("percent", "streams", "has_room"),
-    [(79, h2.HEAVY_STREAMS, True), (81, h2.HEAVY_STREAMS, False), (99, 1, True), (100, 1, False)],
+    [
+        (79, http2.HEAVY_STREAMS, True),
+        (81, http2.HEAVY_STREAMS, False),
+        (99, 1, True),
+        (100, 1, False),
+    ],
 )
 def test_last_fifth_of_the_port_limits_is_reserved_for_light_clients(
     client, percent, streams, has_room
@@ -361,12 +367,12 @@ def test_frame_flood_is_processed_in_short_slices(client):
     seen = []
     client.port.budget.later(lambda: seen.append(client.port.stream_count))
     client.send(*map(headers, range(3, 200, 2)))
-    assert (seen, client.port.stream_count) == ([1 + h2.TURN_FRAMES], 100)
+    assert (seen, client.port.stream_count) == ([1 + http2.TURN_FRAMES], 100)
 
 
 def test_floods_are_detected_even_if_the_member_is_slow(client):
-    assert client.send(*[reset(1)] * h2.MAX_RESETS) == wait(client, 1) == []
-    assert client.send(*[reset(1)] * h2.RESETS_PER_S) == []
+    assert client.send(*[reset(1)] * http2.MAX_RESETS) == wait(client, 1) == []
+    assert client.send(*[reset(1)] * http2.RESETS_PER_S) == []
     assert error_of(client, client.send(reset(1))) == h2.ENHANCE_YOUR_CALM
     with connected(h2.PREFACE, SETTINGS, *map(headers, range(1, 200, 2))) as other:
         assert error_of(other, other.send(*[SETTINGS] * 600)) == h2.ENHANCE_YOUR_CALM
@@ -374,7 +380,7 @@ def test_floods_are_detected_even_if_the_member_is_slow(client):
 
 @pytest.mark.ci
 def test_excess_streams_are_refused(client):
-    excess = 2 * h2.MAX_STREAMS + 1
+    excess = 2 * http2.MAX_STREAMS + 1
     client.send(headers(3)._replace(payload=b"\x20" + block()))
     short = (Frame(h2.HEADERS, h2.END_HEADERS, n, SHORT_BLOCK) for n in range(5, excess + 1, 2))
     assert client.send(*short) == [reset(excess, h2.REFUSED_STREAM)]
@@ -412,7 +418,7 @@ def test_drain_refuses_new_streams_only_after_a_ping_round_trip(client):
 
 def test_send_away_keeps_a_new_connection_and_open_streams(client):
     client.protocol.send_away()
-    assert wait(client, h2.MIN_SEND_AWAY_AGE_S + 1) == []
+    assert wait(client, http2.MIN_SEND_AWAY_AGE_S + 1) == []
     client.protocol.send_away()
     announcement, ping = client.send()
     assert announcement == goaway(MAX_INT31)
@@ -448,7 +454,7 @@ def test_smaller_header_table_size_of_the_client_is_acknowledged(client):
     client.send(setting(1, 0))
     client.decoder.max_allowed_table_size = 0
     message = "100% é\n" + "\U0001f600" * 5000
-    client.calls[1].stream.end(h2.grpc_status(2, message))
+    client.calls[1].stream.end(http2.grpc_status(2, message))
     assert unquote(client.send()[0].payload["grpc-message"]) == message[:1000]
 
 

@@ -7,7 +7,7 @@ import pytest
 import pytest_asyncio
 
 from kvraft.lib.http.guards import Guards
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import encode_block
 from kvraft.server.http.http2_request import HIGH_WATER_BYTES
 from tests.server import gateway_client as http1

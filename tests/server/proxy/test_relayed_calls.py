@@ -6,7 +6,8 @@ import json
 import pytest
 
 from kvraft.core.mvcc import messages as mvcc
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.proxy.relayed_calls import WINDOW_BYTES
 from tests.server.grpc_client import CREATE, GET, OK, PUT, RANGE, WATCH, MixedClient, framed
 from tests.server.http import frames
@@ -89,7 +90,7 @@ async def test_the_next_call_after_a_lost_member_gets_a_new_connection(ending, t
     async with connected("on", tmp_path) as (client, backend):
         watch = client.open(WATCH, CREATE, 0)
         await until(lambda: client.messages(watch, mvcc.WatchResponse))
-        (relayed,) = [one for one in backend.port.connections if type(one) is h2.Http2Connection]
+        (relayed,) = [one for one in backend.port.connections if type(one) is http2.Http2Connection]
         getattr(relayed, ending)()
         assert (await client.status(watch))[0] == 14
         await client.put(b"v")

@@ -12,7 +12,8 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_US, Share
@@ -79,11 +80,11 @@ async def test_responses_to_reads_are_written_before_all_requests_are_served(ser
     client, written = server.connect(Client), []
     await client.put(b"v")
     client.write = written.append
-    streams = range(3, 3 + 4 * h2.WRITE_BATCH_RESPONSES, 2)
+    streams = range(3, 3 + 4 * http2.WRITE_BATCH_RESPONSES, 2)
     calls = [(frames.headers(id_, RANGE), *frames.data(id_, GET, h2.END_STREAM)) for id_ in streams]
     client.send_only(*(frame for call in calls for frame in call))
     await until(lambda: b"".join(written).count(b"grpc-status") == len(calls))
-    assert max(each.count(b"grpc-status") for each in written) <= h2.WRITE_BATCH_RESPONSES
+    assert max(each.count(b"grpc-status") for each in written) <= http2.WRITE_BATCH_RESPONSES
 
 
 def compressed(data):
@@ -332,7 +333,7 @@ async def test_call_and_response_buffer_limits_reject_calls(server):
     assert await client.status(client.open(PUT, framed(mvcc.PutRequest(b"small")))) == OK
     server.port.response_buffers.used_bytes -= 1 << 20
     heavy = server.connect(Client)
-    for _ in range(h2.HEAVY_STREAMS):
+    for _ in range(http2.HEAVY_STREAMS):
         heavy.open(RANGE, b"", 0)
     assert await heavy.status(heavy.open(RANGE, GET)) == errors.UNREAD_RESPONSES
     assert await client.status(client.open(RANGE, GET)) == OK

@@ -23,7 +23,8 @@ from kvraft.core.replica.staleness import (
     TOO_STALE,
     WRONG_CLUSTER,
 )
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.proxy.main import MemberUrls, ProxyServer
 from kvraft.server.v3.messages import CampaignRequest, MemberListRequest
 from tests.server import inprocess
@@ -148,7 +149,7 @@ async def test_rejection_over_http2_sends_goaway_and_keeps_renewals(
         await renewals.receive()
         await fill(sick, leader)
         (connection,) = sick.member.running.client_port.connections
-        connection._opened_s -= h2.MIN_SEND_AWAY_AGE_S + 1
+        connection._opened_s -= http2.MIN_SEND_AWAY_AGE_S + 1
 
         fields = {":method": method, ":scheme": "http", ":path": path, ":authority": "127.0.0.1"}
         block = hpack.Encoder().encode({**fields, "content-type": content_type})

@@ -128,7 +128,6 @@ def test_a_reformatted_export_is_read_as_unchanged(page, time_s):
     [
         "plain",
         pytest.param("edited elsewhere", marks=pytest.mark.slow),
-        pytest.param("utf-16", marks=pytest.mark.slow),
     ],
 )
 def test_kvraftctl_export_can_be_imported(page, cluster, tmp_path, saved):
@@ -139,7 +138,7 @@ def test_kvraftctl_export_can_be_imported(page, cluster, tmp_path, saved):
     if saved == "edited elsewhere":
         path.write_bytes(b"\xef\xbb\xbf\r\n" + text.replace("\n", "\r\n").encode() + b"\r\n")
     else:
-        path.write_text(text, encoding="utf-8" if saved == "plain" else "utf-16", newline="")
+        path.write_text(text, encoding="utf-8", newline="")
     client.set("/copy/size", "8")
     client.set("/copy/deep/er", "")
     go_to(page, "/")
@@ -168,10 +167,11 @@ def test_importing_a_corrupt_file_changes_nothing(page, cluster, tmp_path):
         (cut[:-9], "Line 3 of the file is not valid JSON"),
         (text.replace('"/app/size"', '"/app/../size"'), "is not a valid key record"),
         (text.replace('"/app/size"', '"/apple/size"'), "is not in /app: /apple/size"),
+        (text.encode("utf-16"), "Export it again, not as UTF-16"),
         ('{"a": 1}\n', "This is not a `kvraftctl export` file"),
         ("", "This is not a `kvraftctl export` file"),
     ):
-        path.write_text(corrupt)
+        path.write_bytes(corrupt if isinstance(corrupt, bytes) else corrupt.encode())
         choose_file(page, path)
         expect(page.locator("#notice")).to_contain_text(problem)
     path.write_text(text.replace('"7"', '"8"'))

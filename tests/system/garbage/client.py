@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 import hpack
 
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import encode_block
 from tests.server.http import frames
 from tests.support import raw_http

@@ -10,7 +10,7 @@ import hpack
 import pytest
 
 from jepsen_like.cluster.members import Proxy, free_ports, wait_until
-from kvraft.server.http import http2 as h2
+from kvraft.server.http import http2_frames as h2
 from tests.server.http.frames import Frame, headers
 from tests.server.transport.authority import Authority
 from tests.support.grpcio_stub import Stub

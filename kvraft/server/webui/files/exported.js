@@ -64,7 +64,7 @@ function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex 
 
 /** `{key, hidden, nodes, isChanged}` of a file; an error names the line. */
 export function decode(bytes) {
-  const found = [...documentsOf(textOf(bytes))];
+  const found = [...documentsOf(new TextDecoder().decode(bytes))];
   const head = found.shift();
   if (head?.document.kvraft_export !== FORMAT) {
     throw new Error("This is not a `kvraftctl export` file, or its format is newer.");
@@ -125,18 +125,13 @@ function objectEnd(text, start) {
   return text.length;
 }
 
-/** Text as editors save it. */
-function textOf(bytes) {
-  const mark = bytes.subarray(0, 2).join();
-  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[mark] ?? "utf-8";
-  return new TextDecoder(encoding).decode(bytes);
-}
-
 function parsed(source, number) {
   try {
     return Object(JSON.parse(source));
   } catch {
-    throw new Error(`Line ${number} of the file is not valid JSON. Export or copy it again.`);
+    throw new Error(
+      `Line ${number} of the file is not valid JSON. Export it again, not as UTF-16.`,
+    );
   }
 }
 
