@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from tests.docs import markdown
 from tests.support.admin import row
+from tests.system.hosts import systems
 from tests.system.hosts.manual import paste, paste_on_each
 from tests.system.hosts.production import WEB_PASSWORD, log_in, set_up, wait_until_healthy
 
@@ -296,6 +297,40 @@ def test_an_upgraded_cluster_survives_a_reboot_a_crash_and_a_power_cut(network, 
         wait_until_healthy(admin)
     assert read_keys(admin) == ["blue", "blue"]
     wait_for_scheduled_backup(admin)
+
+
+def add_observer(release, admin, host):
+    release.copy_packages(host)
+    paste(host, release.block("guide/production", "on each"))
+    log_in(admin, host)
+    paste(admin, f"kvraft init cluster --observer {host}={host.address} && cluster/push.sh --start")
+
+
+def test_an_upgrade_and_a_rollback_lose_nothing_at_observers_of_either_release(
+    network, release, previous
+):
+    members, admin = set_up(network, previous)
+    observers = network.boot(systems.server(), 2)
+    for packages, host in zip((previous, release), observers, strict=True):
+        add_observer(packages, admin, host)
+
+    def check_observers(color):
+        write_keys(admin, color)
+        for host in observers:
+            for client in ("kvraftctl --no-sync", "etcdctl"):
+                read = f"ETCDCTL_ENDPOINTS=https://{host.address}:2379 {client} get /app/color"
+                paste(admin, f"{read} | grep -x {color}", repeat=True)
+
+    with losing_no_write(admin):
+        check_observers("blue")
+        upgrade(release, members, admin)
+        check_observers("green")
+        previous.copy_packages(*members)
+        for member in members:
+            paste(member, "apt install --allow-downgrades ./kvraft_*.deb")
+            wait_until_healthy(admin)
+            paste(admin, adapted(section(previous, OPERATING, "Upgrading")[-1], member))
+            check_observers(f"after-{member}")
 
 
 def move_data_to_own_mount(member):
