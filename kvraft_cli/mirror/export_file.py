@@ -255,7 +255,9 @@ def _parse_error(number: int, reason: str, is_cut: bool) -> BadExport:
         return BadExport(
             number, "the file is truncated within this line", "export or copy it again"
         )
-    return BadExport(number, reason, "use a file written by `export`, saved as UTF-8, not UTF-16")
+    return BadExport(
+        number, reason, "use a file written by `export`, saved as UTF-8, not UTF-16 or Latin-1"
+    )
 
 
 def _parse_header(document: dict[str, Any], number: int) -> ExportHeader:

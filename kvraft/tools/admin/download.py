@@ -189,7 +189,7 @@ def _describe_error_response(status: int, body: bytes, user: str) -> str:
     if status == 401:
         return f"{text}; auth is enabled: use --user root"
     if status == 404:
-        return "this server does not support backups; use the client URL of a kvraft member"
+        return "this URL serves no backups; use the client URL of a kvraft member, without /v2"
     if ("timed out" in text or "leader" in text) and not _MISMATCH.search(text):
         return f"{NO_QUORUM}: {text}"
     return f"{status}: {text}"

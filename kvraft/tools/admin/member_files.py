@@ -62,7 +62,7 @@ def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
         parser.error(f"cannot read --env-file {path}: {error.strerror}")
     variables = read_environment_file(data.decode("utf-8-sig", "surrogateescape"))
     if len(data) > MAX_ENV_FILE_BYTES or not any(name.startswith("ETCD_") for name in variables):
-        parser.error(f"--env-file {path} is not a file of lines such as ETCD_NAME=infra0")
+        parser.error(f"--env-file {path} is not a UTF-8 file of lines such as ETCD_NAME=infra0")
     return variables
 
 

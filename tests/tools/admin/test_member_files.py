@@ -250,7 +250,7 @@ def test_interrupted_replace_is_rejected_until_it_is_repeated(restore, run, memb
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("name: a\n", "is not a file of lines"),
+        ("name: a\n", "is not a UTF-8 file of lines"),
         ("ETCD_DATA_DIR=d\n", "relative"),
         (f"ETCD_JOIN={URLS['a']}\nETCD_INITIAL_ADVERTISE_PEER_URLS={URLS['b']}", "does not list"),
     ],

@@ -34,10 +34,10 @@ _VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _COMMENT: Final = re.compile(r"\s*[#;](?:\\.|[^\\\n])*", re.DOTALL)
 _KEY: Final = re.compile(r"\s*([^=\n]*)(=?)")
 _QUOTED_VALUE: Final = re.compile(
-    r"""[ \t\r]*(?:'(?P<single>[^']*)'?|"(?P<double>(?:\\.|[^"\\])*)"?)""", re.DOTALL
+    r"""[ \t]*(?:'(?P<single>[^']*)'?|"(?P<double>(?:\\.|[^"\\])*)"?)""", re.DOTALL
 )
 # Trailing spaces are dropped, unless a backslash escapes them.
-_UNQUOTED_VALUE: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\ \t\r\n]))*)[^\n]*", re.DOTALL)
+_UNQUOTED_VALUE: Final = re.compile(r"[ \t]*((?:[ \t]*(?:\\.|[^\\ \t\n]))*)[^\n]*", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(?:\n|(.))", re.DOTALL)
 _ESCAPED_IN_QUOTES: Final = re.compile(r"\\(?:\n|([\"\\`$]))")
 
@@ -179,9 +179,8 @@ def read_environment_file(text: str) -> dict[str, str]:
     Lines that begin with `#` or `;` are comments. A value may begin with quoted parts, which may
     have several lines; after them quotes are nothing special. A backslash continues a line.
     """
-    return {
-        name: value for name, value in _parse_assignments(text) if _VARIABLE_NAME.fullmatch(name)
-    }
+    found = _parse_assignments(re.sub(r"\r\n?", "\n", text))  # a lone CR also ends a line
+    return {name: value for name, value in found if _VARIABLE_NAME.fullmatch(name)}
 
 
 def unset_variables(environ: Mapping[str, str], unset: Iterable[str]) -> dict[str, str]:

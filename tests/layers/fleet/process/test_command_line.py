@@ -128,6 +128,7 @@ FILES = [
     ('A="x \\"y\\" \\n"\nB=\'a\\b\'\nC=a\\ b', {"A": 'x "y" \\n', "B": "a\\b", "C": "a b"}),
     ("A=one \\\ntwo\nB=2", {"A": "one two", "B": "2"}),
     ("A=1\xa0000 \nB=\u3000x\fy\xa0\n", {"A": "1\xa0000", "B": "\u3000x\fy\xa0"}),
+    ("# mine\rA=1\rB=2\r", {"A": "1", "B": "2"}),
     ("A=it's", {"A": "it's"}),
     ("no assignment\nA=1\nA=2", {"A": "2"}),
     ('A=\'x\' "y" z "w" \nB="a"b', {"A": 'xyz "w"', "B": "ab"}),
