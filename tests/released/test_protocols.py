@@ -1,14 +1,17 @@
 """Members of the previous peer protocol work beside today's, and older ones are refused."""
 
+import subprocess
+
 import pytest
 
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, wait_until
-from tests.released.members import restart, run_under_leader
+from tests.released.members import restart, run_kvraft, run_under_leader
 from tests.released.v3_contents import V3, call
 
 TOO_OLD = "95761289"  # 0.12.0
 REFUSAL = f"2 and 1, but its peer speaks 0; upgrade the older one to {released.PREVIOUS} first"
+CTL = "kvraft_cli.main"
 TTL_S = 600
 STALE_S = 3  # a stored deadline that is this old differs from a current one
 
@@ -62,6 +65,27 @@ def test_a_member_that_has_skipped_a_release_is_refused_and_can_go_back(tmp_path
         new.start()
         new.wait_ready()
         assert value_at(new) == "kept"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["--join", "member add"])
+def test_a_new_member_of_an_older_cluster_exits_without_advising_a_recovery(tmp_path, way):
+    with Cluster(command_of(TOO_OLD, tmp_path), 2, tmp_path) as cluster:
+        old, new = cluster.members
+        old.initial_cluster = f"{old.name}={old.peer_url}"
+        old.start()
+        old.wait_ready()
+        flags = ["--initial-cluster=", f"--join={old.client_url}"]
+        if way == "member add":
+            run_kvraft("-C", old.client_url, "member", "add", "m2", new.peer_url, module=CTL)
+            flags = ["--initial-cluster-state=existing"]
+        new.command = KVRAFT
+        done = subprocess.run(
+            [*new.arguments(), *flags], capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 1
+        assert REFUSAL in done.stderr.splitlines()[-1]
+        assert "force-new-cluster" not in done.stderr
 
 
 @pytest.mark.slow

@@ -547,7 +547,7 @@ async def _join(
         running_cluster.log_removal()
         raise StartRefused(code=0) from error
     except running_cluster.JoinError as error:
-        if not settings.join:
+        if not (settings.join or isinstance(error, running_cluster.TooOldError)):
             _log.warning(running_cluster.NO_DATA_ADVICE)
         raise start_refused(str(error)) from error
 

@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 MEMBERS_RESPONSE_S: Final = 5
 
 _log = logger("etcdserver")
-_incompatible_peers = DedupLogger(_log)
 
 OLDEST_VERSION = "2.2.0"
 """The oldest cluster version that this version can join."""
@@ -77,19 +76,23 @@ class RemovedError(JoinError):
     """The cluster has permanently removed this member."""
 
 
+class TooOldError(JoinError):
+    """The cluster runs a release that this one refuses; it needs no recovery."""
+
+
 class RemoteCluster(NamedTuple):
     """A member's view of its cluster; `version` is None until it is decided.
 
     `callers` has the IDs of the members that have connected to it since it started; None for an
     etcd member, which does not report them. `published` has the members that have published their
-    names in its log.
+    names in its log; None if its release is too old to report them.
     """
 
     cluster_id: int
     members: tuple[MemberInfo, ...]
     version: str | None
     callers: frozenset[int] | None = frozenset()
-    published: frozenset[int] = frozenset()
+    published: frozenset[int] | None = frozenset()
 
     def has_run(self, member_id: int, *, in_memory: bool = False) -> bool:
         """Whether the log shows that this member has run.
@@ -97,7 +100,7 @@ class RemoteCluster(NamedTuple):
         A member `in_memory` always returns empty, which it may do if it has no client URLs.
         """
         has_client_urls = any(one.id == member_id and one.client_urls for one in self.members)
-        return has_client_urls or (member_id in self.published and not in_memory)
+        return has_client_urls or (member_id in (self.published or ()) and not in_memory)
 
     def has_seen(self, member_id: int, *, in_memory: bool = False) -> bool:
         """Whether this member has taken part: it has run, or has connected."""
@@ -213,6 +216,8 @@ def require_compatible(remote: RemoteCluster) -> None:
         raise JoinError("incomptible with current running cluster")
     if remote.callers is None:
         raise JoinError(_ETCD_CLUSTER)
+    if remote.published is None:
+        raise TooOldError(refusal(TOO_OLD))
 
 
 async def _find_own_member(
@@ -338,13 +343,12 @@ async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteClu
     )
 
 
-def read_callers(body: bytes) -> tuple[frozenset[int], frozenset[int]]:
+def read_callers(body: bytes) -> tuple[frozenset[int], frozenset[int] | None]:
     """Parse the callers and the published members at `CALLERS_PATH`. Raises ValueError."""
     document = json.loads(body)
     fields = document if isinstance(document, dict) else {}
-    if fields.keys() == {"callers"}:
-        _incompatible_peers.update(refusal(TOO_OLD))
-    return _read_ids(fields.get("callers")), _read_ids(fields.get("published"))
+    published = _read_ids(fields["published"]) if "published" in fields else None
+    return _read_ids(fields.get("callers")), published
 
 
 def _read_ids(value: object) -> frozenset[int]:

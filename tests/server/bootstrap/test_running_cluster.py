@@ -151,11 +151,10 @@ async def test_added_member_that_has_only_connected_may_join(peer):
     assert (await running_cluster.join(flags(peer.url), "own", None)).identity == (2**63, CLUSTER)
 
 
-async def test_joining_a_cluster_that_is_too_old_names_the_release_to_install(peer, caplog):
+async def test_joining_a_cluster_that_is_too_old_names_the_release_to_install(peer):
     peer.published = None
-    with pytest.raises(JoinError, match="cannot fetch cluster info"):
+    with pytest.raises(JoinError, match=r"upgrade the older one to 0\.17\.0 first"):
         await running_cluster.join(flags(peer.url), "own", None)
-    assert "upgrade the older one to 0.17.0 first" in caplog.text
 
 
 async def test_taking_the_place_of_an_etcd_member_suggests_a_restore(peer):
