@@ -254,7 +254,7 @@ def _proxy_ca_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
 
 def _own_settings(inputs: Inputs, path: str) -> bytes:
     """Return the text to append for one of the operator's files. Raises CallerError."""
-    text = _normalize(inputs.read(path) or b"").strip()
+    text = _normalize(inputs.read(path) or b"").replace(b"\r", b"\n").strip()
     if found := re.search(rb"(?m)^\s*(ETCD_(?:NAME|INITIAL_CLUSTER\w*|INITIAL_ADV\w*))\s*=", text):
         raise CallerError(
             f"cannot use {path}: kvraft init manages {found[1].decode()}; remove that line"

@@ -310,6 +310,7 @@ def test_an_upgrade_and_a_rollback_lose_nothing_at_observers_of_either_release(
     network, release, previous
 ):
     members, admin = set_up(network, previous)
+    paste(admin, previous.block(OPERATING, "2379/health"), repeat=True)  # sets $tls
     observers = network.boot(systems.server(), 2)
     for packages, host in zip((previous, release), observers, strict=True):
         add_observer(packages, admin, host)

@@ -557,6 +557,9 @@ def test_own_settings_cannot_freeze_the_membership(site, capsys):
     before = contents(site)
     assert (init(site), contents(site)) == (1, before)
     assert "cannot use a/local.env: kvraft init manages ETCD_NAME" in capsys.readouterr().err
+    (site / "a/local.env").write_bytes(b"ETCD_MAX_WALS=7\rETCD_NAME=x\r")
+    assert init(site) == 1
+    assert "kvraft init manages ETCD_NAME" in capsys.readouterr().err
 
 
 @pytest.mark.ci
