@@ -40,7 +40,7 @@ def test_all_watchers_receive_all_events(capsys: pytest.CaptureFixture[str], see
     if reason := observers.FAULTS[0].missing():
         pytest.skip(reason)
     words = ["--minutes=0.2", "--watchers=400", "--observers=4", f"--seed={seed}"]
-    status = main(["observing", *words])
+    status = main(["fanout", *words])
     text = capsys.readouterr().out
     assert status == 0, text
     assert "400 watchers at 4 observers" in text
