@@ -36,7 +36,7 @@ class ClusterConfig(NamedTuple):
     starts_with_skew: bool = False
     """A member may start, and immediately lead, with a skewed clock."""
     released: bool = False
-    """Every second member starts on the first release."""
+    """Every second member starts on the previous release."""
     joins: bool = False
     """Members have `--join` as well as `--initial-cluster`."""
     flags: tuple[str, ...] = ()

@@ -101,7 +101,7 @@ class ProcessCluster(Closing):
         self.disks = self._small_disks()
         self.network = self._create_network()
         self.clocks = self._own_clocks()
-        self._release = self._first_release()
+        self._release = self._previous_release()
         for _ in range(size):
             self.present.append(self.add())
         for _ in range(config.observers):
@@ -378,7 +378,7 @@ class ProcessCluster(Closing):
         self._undo.callback(network.close)
         return network
 
-    def _first_release(self) -> Path | None:
+    def _previous_release(self) -> Path | None:
         if not self.config.released:
             return None
         place = self.directory / "released"

@@ -182,7 +182,7 @@ async def _two_absences(context: FaultContext) -> None:
 
 
 # --- row 28: mixed versions ---------------------------------------------------------------------
-# Half of the members start on the first release. They are upgraded one by one, gracefully or by a
+# Half of the members start on the previous release. They are upgraded in turn, gracefully or by a
 # kill, until one old member is left. Meanwhile members are killed and paused, so each kind leads.
 
 UPGRADE_SHARE: Final = 0.4
@@ -202,6 +202,12 @@ async def stop(context: FaultContext, number: int) -> None:
     context.cluster.expected_exits[number] = "it was asked to stop"
     os.kill(context.cluster.member(number).pid, signal.SIGTERM)
     await steps.wait_for_end(context, number, STOPPED, steps.END_S)
+
+
+async def finish_upgrade(context: FaultContext) -> None:
+    """Upgrade the remaining members, because only those of one release compare their digests."""
+    for number in sorted(context.cluster.programs.keys() & context.cluster.numbers()):
+        await _upgrade(context, number)
 
 
 async def _upgrade(context: FaultContext, number: int) -> None:
