@@ -26,8 +26,6 @@ class Excuse(Enum):
     V3_AWAITS_MEMBER = "v3 starts only after each absent member is started or removed"
     # This is as in etcd.
     PREV_KV_COMPACTED = "a v3 event lacks `prev_kv` if a compaction has removed that revision"
-    # This is "Special cases" in docs/auth.md.
-    STALE_PERMISSIONS = "a server that has missed the start of auth serves its old data to anyone"
     # This is "After a loss of data" in docs/guarantees.md.
     LOCK_AFTER_DATA_LOSS = "after a loss of data, tokens can repeat and holders can overlap"
     # These concern "TTLs and clocks" in docs/operations/failures.md.

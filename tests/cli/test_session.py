@@ -410,3 +410,11 @@ def test_given_endpoint_is_the_fallback_if_no_advertised_url_is_reachable():
             api = session(stub.url)
             api.synchronise()
             assert unavailable(lambda: api.request("PUT", "/v2/keys/a", b"")) == ["EOF"]
+
+
+def test_a_member_that_sends_its_clients_away_is_asked_for_the_reason():
+    health = http_response(503, {"health": "false", "reason": "it has no leader"})
+    stub = Stub(lambda seen: health if seen.target == "/health" else None)
+    with stub, pytest.raises(ClusterUnavailable) as raised:
+        session(stub.url).request("GET", "/v2/keys/a")
+    assert [str(attempt) for attempt in raised.value.attempts] == ["EOF: it has no leader"]

@@ -3,10 +3,6 @@
 Three members and two observers run with their real ports. A long log precedes auth, and one member
 may miss it. Then the power fails repeatedly, a member loses its disk, and refills are interrupted.
 Meanwhile clients with no, a wrong and the right password use every server.
-
-A server may authorize reads by stored permissions that precede auth (docs/auth.md). So a member
-that starts with such data is *stale*, as is an observer that may have copied it. Even a stale
-server must not reveal a value that was written under auth.
 """
 
 from __future__ import annotations
@@ -20,11 +16,9 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.excuses import Excuse
 from jepsen_like.sim.layers.hosts import HOST, Network, simulated, slow_disk
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.client import Client
-from kvraft.core.replica.reads import FIRST_TERM
 from kvraft.core.replica.replica import Replica
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.embedded import startup
@@ -67,7 +61,6 @@ READS: Final = (
     "GET /secret?wait=true&recursive=true&stream=true&waitIndex=1",
 )
 WRITES: Final = (f"PUT {FIRST}", f"DELETE {LAST}", f"POST {QUEUE}")
-_RAFT_INDEX: Final = re.compile(r"X-Raft-Index: (\d+)")
 _VALUE: Final = re.compile(r'"value":"((?:secret|intruder)[^"]*)"')
 
 
@@ -79,7 +72,6 @@ class Host:
         self.url = f"http://{name}:2379"
         self.files = MemoryFiles()
         self.server: RunningMember | ObserverServer | None = None
-        self.is_stale = False
         self.joins = False  # as with `--initial-cluster-state existing`
 
     @property
@@ -121,7 +113,7 @@ class AuthSim:
         token = HOST.set(host.name)
         await (self._start_member if host in self.members else self._start_observer)(host)
         HOST.reset(token)
-        self.run.log(f"{host.name} starts{' with stale data' * host.is_stale}")
+        self.run.log(f"{host.name} starts")
 
     def _settings(self, host: Host, *flags: str) -> server_settings.ServerSettings:
         common = f"--name={host.name}", "--listen-client-urls=http://0.0.0.0:2379", "--ui=off"
@@ -157,20 +149,12 @@ class AuthSim:
         )
         # As if v3 calls were running, which delay the loading of a snapshot with little memory.
         server.replica.snapshots.count_v3_calls = lambda: self.rng.random() < 0.9
-        core = server.replica.core
-        host.is_stale = core.log.term_at(core.commit) > FIRST_TERM and core.commit < self.auth_index
-        for observer in self.observers:
-            observer.is_stale |= host.is_stale
         await server.start()
         server.campaign()
 
     async def _start_observer(self, host: Host) -> None:
         peer_urls = tuple(url for urls in PEER_URLS.values() for url in urls)
         urls = MemberUrls(peer_urls=peer_urls, client_urls=tuple(m.url for m in self.members))
-        host.is_stale = any(
-            member.server and member.is_stale and not member.has_applied(self.auth_index)
-            for member in self.members
-        )
         settings, on_fatal = self._settings(host, "--proxy=observe"), partial(self._on_fatal, host)
         server = ObserverServer(settings, (), on_fatal, members=lambda: urls)
         await server.start()
@@ -231,26 +215,16 @@ class AuthSim:
         if password == PASSWORD and request in WRITES:
             self.run.is_empty &= not await self.write_with_password(host)
             return
-        follows = host in self.members and host.replica is not None and host.replica.core.leader
         response = await self.send(host, request, password, "intruder")
         status, values = response[9:12], _VALUE.findall(response)
-        # A watch reports the index of its start.
-        index = _RAFT_INDEX.search(response)
-        precedes_auth = index is None or int(index[1]) < self.auth_index
         who = f"{request} at {host.name} with {f'the {password}' if password else 'no'} password"
-        reveals, misses_key = values and password != PASSWORD, follows and status == "404"
         if request in WRITES:
             if status.startswith("2"):
                 self.fail(f"{who} has changed a protected key")
-        elif host.is_stale and precedes_auth and "quorum" not in request:
-            if password != PASSWORD and (later := set(values) & self.is_acknowledged.keys()):
-                self.fail(f"{who} has received {min(later)}, which was written under auth")
-            elif reveals or misses_key:
-                self.run.excuses.add(Excuse.STALE_PERMISSIONS)
-        elif reveals:
+        elif values and password != PASSWORD:
             self.fail(f"{who} has received the protected value {values[0]}")
-        elif misses_key:
-            self.fail(f"{who} has not found an existing key, although the member had a leader")
+        elif status == "404":
+            self.fail(f"{who} has not found an existing key")
 
     async def keep_requesting(self) -> None:
         while True:

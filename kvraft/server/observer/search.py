@@ -41,7 +41,6 @@ class SourceSearch:
         self.own_urls: tuple[str, ...] = ()  # where this observer can be followed
         # `followed` is true if any source has accepted the observer in this round.
         self.followed = False
-        self.rounds = 0  # the number of rounds that have begun
         self._sources = sources
         self._untried: deque[str] = deque()
         self._tried: set[str] = set()
@@ -52,7 +51,6 @@ class SourceSearch:
 
     def begin(self) -> None:
         """Start a round over the current sources; the one that was followed last comes last."""
-        self.rounds += 1
         self.followed = False
         self._untried = deque(sorted(self._sources(), key=lambda url: url == self._last_url))
         self._same_cluster = dict.fromkeys(self._untried)

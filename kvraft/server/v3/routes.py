@@ -70,6 +70,11 @@ class Route(NamedTuple):
         prefixes = KV, WATCH, LEASE, LOCK, ELECTION, AUTH + "Authenticate"
         return self.name.startswith(prefixes) and self.name != LEASE + "LeaseKeepAlive"
 
+    @property
+    def is_local(self) -> bool:
+        """Whether it only describes the member, which an operator needs before a leader exists."""
+        return self.name in (MAINTENANCE + "Status", CLUSTER + "MemberList")
+
 
 def _unary(
     name: str,

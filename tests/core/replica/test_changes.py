@@ -101,12 +101,12 @@ def test_a_new_member_votes_once_it_has_caught_up() -> None:
         assert write.outcome, "an absent learner must not block writes"
     assert not cluster[1].core.membership.voters[1:]
     new = cluster.join(member, "new")
-    assert not new.readiness.accepting()
+    assert not new.readiness.has_replayed()
     index = cluster[1].store.index
     cluster.tick(4)
     assert cluster[1].core.membership.voters == (1, member)
     assert cluster[1].store.index == index + 1, "only publishing its name counts"
-    assert new.readiness.accepting()
+    assert new.readiness.has_replayed()
     assert new.members[member].name == "new"
     through = cluster.put(member, b"/b")
     cluster.tick()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvraft.core.raft.message import Append
-from kvraft.core.replica.staleness import UNFILLED, Staleness
+from kvraft.core.replica.staleness import UNCONFIRMED, UNFILLED, Staleness
 from tests.core.replica.replicas import ELECTION_TICKS, TIMEOUT_TICKS, Cluster
 
 
@@ -17,19 +17,19 @@ def after_running_alone(*, has_snapshot: bool = False) -> Cluster:
     cluster.put(1, b"/a")
     cluster[3].readiness.catch_up()
     cluster.tick(2 * ELECTION_TICKS + 1)
-    assert cluster[3].readiness.auth_is_current()
+    assert not cluster[3].readiness.accepting()
     return cluster
 
 
-def test_member_stops_serving_its_empty_store_once_it_has_a_leader() -> None:
+def test_member_serves_only_once_it_has_the_leaders_entries() -> None:
     cluster = after_running_alone()
     cluster.drop = lambda frame: type(frame) is Append and frame.to == 3
     cluster.tick(2)
     assert cluster[3].core.leader == 1
-    assert not cluster[3].readiness.auth_is_current()
+    assert not cluster[3].readiness.accepting()
     cluster.heal()
     cluster.tick(3)
-    assert cluster[3].readiness.auth_is_current()
+    assert cluster[3].readiness.accepting()
     assert cluster.value(3, b"/a") == b"v"
 
 
@@ -40,8 +40,7 @@ def test_member_serves_no_data_if_its_leader_is_lost_before_the_catch_up() -> No
     assert cluster.value(3, b"/a") == b"v"
     cluster.isolate(3)
     cluster.tick(TIMEOUT_TICKS)
-    assert not cluster[3].readiness.auth_is_current()
-    assert cluster[3].readiness.is_replaying()
+    assert not cluster[3].readiness.accepting()
 
 
 def test_only_a_member_without_a_snapshot_reports_that_it_has_no_data() -> None:
@@ -50,4 +49,14 @@ def test_only_a_member_without_a_snapshot_reports_that_it_has_no_data() -> None:
         replica = after_running_alone(has_snapshot=has_snapshot)[3]
         replica.core.has_filled_peer = True
         assert Staleness(replica).rejection_reason() == reason
-        assert replica.readiness.auth_is_current() is has_snapshot
+
+
+def test_member_without_a_leader_sends_clients_away_after_the_request_timeout() -> None:
+    cluster = after_running_alone()
+    staleness = Staleness(cluster[3])
+    assert staleness.rejection_reason() == ""
+    cluster.tick(TIMEOUT_TICKS)
+    assert staleness.rejection_reason() == UNCONFIRMED
+    cluster.heal()
+    cluster.tick(2)
+    assert staleness.rejection_reason() == ""

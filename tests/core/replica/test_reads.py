@@ -14,7 +14,6 @@ from kvraft.core.replica.outcomes import MemberInfo, Unavailable
 from kvraft.core.replica.reads import Readiness, ReadQueue
 from kvraft.core.storage import Identity, Recovered
 from kvraft.core.store.store import Store
-from kvraft.lib.clock import ManualClock
 from tests.core.raft.drive import append, member, tick
 from tests.core.replica.replicas import ELECTION_TICKS, Cluster, led_by_one
 
@@ -198,23 +197,21 @@ def test_a_stop_fails_all_readers_once(readers: Readers) -> None:
 
 def starting(applied=3, members=(1,), **options):
     """A replica that has recovered entries up to 3, of which 2 is committed, and its readiness."""
-    core, clock = member(terms=(1, 1), state=HardState(1, 0, 2), **options), ManualClock()
-    replica = SimpleNamespace(core=core, clock=clock, applied_index=applied, barriers=[])
+    core = member(terms=(1, 1), state=HardState(1, 0, 2), **options)
+    replica = SimpleNamespace(core=core, applied_index=applied, barriers=[])
     replica.members, replica.read_barrier = dict.fromkeys(members), replica.barriers.append
-    return replica, Readiness(replica, core, clock.monotonic_ns() + 10)
+    return replica, Readiness(replica, core)
 
 
 @pytest.mark.parametrize(
-    ("applied", "members", "waited_ns", "is_ready"),
-    [(3, [1], 0, True), (2, [1], 10, True)]
-    + [(3, [2], 10, False), (2, [1], 9, False), (1, [1], 10, False)],
+    ("applied", "members", "is_ready"), [(2, [1], True), (3, [2], False), (1, [1], False)]
 )
-def test_member_applies_its_log_before_it_serves(applied, members, waited_ns, is_ready) -> None:
+def test_member_applies_its_log_before_it_serves(applied, members, is_ready) -> None:
     replica, readiness = starting(applied, members)
-    replica.clock.advance(waited_ns)
+    assert readiness.has_replayed() is is_ready
     readiness.catch_up()
     replica.barriers.pop()(None)
-    assert readiness.auth_is_current() is is_ready
+    assert readiness.accepting() is is_ready
     replica.members.clear()
     assert readiness.accepting() is is_ready
 
@@ -222,27 +219,26 @@ def test_member_applies_its_log_before_it_serves(applied, members, waited_ns, is
 def test_member_repeats_one_quorum_read_until_it_has_caught_up() -> None:
     replica, readiness = starting()
     for outcome in (LATE, None):
-        assert not readiness.auth_is_current()
+        assert not readiness.accepting()
         readiness.catch_up()
         readiness.catch_up()
         replica.barriers.pop()(outcome)
     readiness.catch_up()
-    assert (readiness.auth_is_current(), replica.barriers) == (True, [])
+    assert (readiness.accepting(), replica.barriers) == (True, [])
     readiness.is_loading = True
-    assert not readiness.auth_is_current()
+    assert not readiness.accepting()
 
 
-@pytest.mark.parametrize(("applied", "voters"), [(2, (1, 2, 3)), (3, (1,))])
-def test_member_serves_after_two_election_timeouts_without_a_leader(applied, voters) -> None:
-    replica, readiness = starting(applied, membership=Membership(voters, ()))
-    replica.clock.advance(10)
+def test_member_serves_nothing_without_a_leader() -> None:
+    replica, readiness = starting(membership=Membership((1, 2, 3), ()))
+    readiness.catch_up()
     tick(replica.core, 2 * ELECTION_TICKS - 1)
-    assert not readiness.auth_is_current()
-    tick(replica.core)
-    assert readiness.auth_is_current()
-    replica.core.step(append(3, term=9))
-    assert readiness.auth_is_current(), "once ready, it stays so"
-    assert not Readiness(replica, replica.core, 0).auth_is_current(), "it has a leader now"
+    assert not readiness.is_unconfirmed(), "a leader may still be elected in time"
+    tick(replica.core, 100 * ELECTION_TICKS)
+    assert (readiness.accepting(), readiness.is_unconfirmed()) == (False, True)
+    replica.barriers.pop()(None)
+    tick(replica.core, 100 * ELECTION_TICKS)
+    assert (readiness.accepting(), readiness.is_unconfirmed()) == (True, False)
 
 
 def caught_up_learner(*, awaits_promotion=False):
@@ -263,22 +259,22 @@ def follow(core: RaftCore, ticks: int) -> None:
 
 def test_new_member_serves_once_it_votes() -> None:
     core, readiness = caught_up_learner()
-    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (False, True)
+    assert (readiness.accepting(), readiness.awaits_vote()) == (False, True)
     core.apply_conf_change(ConfChange(int(ConfChangeKind.PROMOTE), 1, b""))
-    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (True, False)
+    assert (readiness.accepting(), readiness.awaits_vote()) == (True, False)
 
 
 def test_member_added_as_a_learner_serves_without_a_vote() -> None:
     _, readiness = caught_up_learner(awaits_promotion=True)
-    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (True, False)
+    assert (readiness.accepting(), readiness.awaits_vote()) == (True, False)
 
 
 def test_new_member_serves_but_is_not_ready_if_its_promotion_has_to_wait() -> None:
     core, readiness = caught_up_learner()
     follow(core, 2 * ELECTION_TICKS - 1)
-    assert not readiness.auth_is_current()
+    assert not readiness.accepting()
     follow(core, 1)
-    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (True, True)
+    assert (readiness.accepting(), readiness.awaits_vote()) == (True, True)
 
 
 def test_member_is_cut_off_if_its_disk_stalls_the_commit_index_for_an_election_timeout() -> None:
@@ -308,13 +304,13 @@ def test_sole_voter_serves_only_after_applying_its_whole_log() -> None:
     cluster = restarted_after_a_write(1)
     cluster.slow = {1}
     cluster.tick(5 * ELECTION_TICKS)
-    assert not cluster[1].readiness.auth_is_current()
+    assert not cluster[1].readiness.accepting()
     cluster.slow = set()
     cluster.write(1)
     cluster.tick(2 * ELECTION_TICKS)
     cluster[1].readiness.catch_up()
     cluster.tick()
-    assert cluster[1].readiness.auth_is_current()
+    assert cluster[1].readiness.accepting()
     assert cluster.value(1, b"/key") == b"new"
 
 
@@ -323,6 +319,6 @@ def test_pause_during_startup_does_not_end_the_wait_for_a_leader() -> None:
     cluster.isolate(1)
     cluster.clock.advance(60 * 10**9)
     cluster.tick()
-    assert not cluster[1].readiness.auth_is_current()
+    assert not cluster[1].readiness.is_unconfirmed()
     cluster.tick(2 * ELECTION_TICKS)
-    assert cluster[1].readiness.auth_is_current()
+    assert cluster[1].readiness.is_unconfirmed()

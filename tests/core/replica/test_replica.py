@@ -666,7 +666,7 @@ def test_publishing_is_tried_again_when_it_was_rejected() -> None:
 def test_member_is_ready_after_applying_its_recovered_log() -> None:
     cluster = Cluster(3)
     assert cluster[1].applied_index == 3
-    assert cluster[1].readiness.accepting()
+    assert cluster[1].readiness.has_replayed()
 
 
 def test_applied_index_and_term_match_the_last_entry() -> None:

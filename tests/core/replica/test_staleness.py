@@ -10,8 +10,12 @@ LIMIT_TICKS = 30
 
 
 class Tracked:
-    def __init__(self, size=3, max_behind_s=3):
+    def __init__(self, size=3, max_behind_s=3, is_confirmed=True):
         self.cluster = led_by_one(size, max_behind_s=max_behind_s)
+        if is_confirmed:
+            for replica in self.cluster.replicas.values():
+                replica.readiness.catch_up()
+            self.cluster.settle()
         self.members = {n: Staleness(replica) for n, replica in self.cluster.replicas.items()}
 
     def after(self, ticks):
@@ -121,7 +125,7 @@ def test_member_that_had_a_leader_keeps_its_clients_beside_a_foreign_peer():
     tracked.cluster.isolate(2)
     tracked.cluster[2].readiness.record_handshake(3, is_same_cluster=False)
     assert tracked.after(LIMIT_TICKS) == {}
-    assert tracked.cluster[2].readiness.auth_is_current()
+    assert tracked.cluster[2].readiness.accepting()
 
 
 @pytest.mark.parametrize(
@@ -137,20 +141,17 @@ def test_member_that_had_a_leader_keeps_its_clients_beside_a_foreign_peer():
 def test_other_history_isolates_only_a_member_without_a_quorum(
     size, diverged, had_quorum, is_isolated
 ):
-    tracked = Tracked(size, max_behind_s=0)
+    tracked = Tracked(size, max_behind_s=0, is_confirmed=had_quorum)
     readiness = tracked.cluster[2].readiness
-    if had_quorum:
-        readiness.catch_up()
-        tracked.after(1)
     tracked.cluster.isolate(2)
     assert tracked.after(LIMIT_TICKS) == {}
-    assert readiness.auth_is_current()
+    assert readiness.accepting() is had_quorum
 
     for peer in diverged:
         readiness.record_handshake(peer, is_same_cluster=True, has_diverged=True)
     assert tracked.after(1) == ({2: HISTORY_MISMATCH} if is_isolated else {})
-    assert readiness.auth_is_current() is not is_isolated
+    assert readiness.accepting() is not is_isolated
 
     readiness.record_handshake(diverged[0], is_same_cluster=True)
     assert tracked.after(1) == {}
-    assert readiness.auth_is_current()
+    assert readiness.accepting() is had_quorum

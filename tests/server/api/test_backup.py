@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.replica.staleness import HISTORY_MISMATCH, WRONG_CLUSTER
+from kvraft.core.replica.staleness import HISTORY_MISMATCH, UNCONFIRMED
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.backup import MAX_BACKUPS
 from tests.server.api.wire import FakeFuture
@@ -32,9 +32,10 @@ def test_a_backup_is_streamed(wire, client, query):
     assert wire.request(b"GET", b"/version", client=client).status == 200
 
 
-@pytest.mark.parametrize("reason", [HISTORY_MISMATCH, WRONG_CLUSTER], ids=["history", "cluster"])
-def test_member_with_a_mismatch_names_it_and_the_offline_backup(wire, reason):
+@pytest.mark.parametrize("reason", [HISTORY_MISMATCH, UNCONFIRMED], ids=["history", "leader"])
+def test_member_that_cannot_start_names_the_cause_and_the_offline_backup(wire, reason):
     wire.service.ready, wire.service.write_rejection_reason = False, reason
+    wire.port.set_rejection_reason(reason)
     found = wire.request(b"GET", PATH)
     assert (found.status, reason.encode() in found.body) == (503, True)
     assert b"kvraft backup --data-dir" in found.body

@@ -24,7 +24,7 @@ from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.server.bootstrap import replica_builder
-from tests.core.replica.replicas import ELECTION_TICKS, MS, TICK_MS, Cluster, infos, settings
+from tests.core.replica.replicas import ELECTION_TICKS, MS, Cluster, infos, settings
 from tests.core.storage.fakedisk import FakeDisk
 from tests.core.store.histories import marks_at
 
@@ -96,30 +96,22 @@ def drain_work(replica):
 
 def test_a_restarted_member_applies_its_committed_entries():
     replica = restarted(recovered_log(5, commit=7), Store())
-    assert not replica.readiness.accepting()
+    assert not replica.readiness.has_replayed()
     drain_work(replica)
     assert replica.applied_index == 7
     assert replica.core.role is Role.FOLLOWER
-    assert replica.readiness.accepting()
+    assert replica.readiness.has_replayed()
     assert replica.store.index == 1 + 5
     assert list(replica.members) == [1]
-
-
-def test_readiness_waits_two_election_timeouts_for_uncommitted_entries():
-    clock = ManualClock()
-    replica = restarted(recovered_log(5, commit=4), Store(), clock)
-    drain_work(replica)
-    assert replica.applied_index == 4
-    clock.advance((2 * ELECTION_TICKS * TICK_MS - 1) * MS)
-    assert not replica.readiness.accepting()
-    clock.advance(MS)
-    assert replica.readiness.accepting()
 
 
 def test_member_is_ready_once_the_log_tail_is_committed():
     replica = restarted(recovered_log(5, commit=4), Store())
     drain_work(replica)
+    assert not replica.readiness.accepting()
     replica.core.campaign()
+    drain_work(replica)
+    replica.readiness.catch_up()
     drain_work(replica)
     assert replica.applied_index >= 7
     assert replica.readiness.accepting()
