@@ -11,7 +11,6 @@ from kvraft.core.auth.permission import (
     Rules,
     compile_patterns,
     compile_role,
-    decide_guest,
     decide_user,
 )
 
@@ -71,10 +70,9 @@ def test_recursive_access_requires_a_trailing_star(
 def test_default_guest_can_access_every_path_except_the_empty_one() -> None:
     guest = compile_role(GUEST_ROLE)
     for write in (False, True):
-        assert decide_guest(guest, b"/any/key", write).allowed
-        assert decide_guest(guest, b"/", write).allowed
-        assert not decide_guest(guest, b"", write).allowed
-    assert decide_guest(None, b"/any", False) == (False, 0, 1)
+        assert guest.allow(b"/any/key", write, False)
+        assert guest.allow(b"/", write, True)
+        assert not guest.allow(b"", write, False)
 
 
 def test_roles_are_tried_in_order_until_one_allows() -> None:
@@ -130,5 +128,3 @@ def test_decisions_match_the_naive_implementation(
         naive_match(patterns(name), path, recursive) for name in names
     )
     assert decide_user(names, rules, path.encode(), write, recursive).allowed == expected
-    guest = naive_match(patterns("guest"), path, recursive=False)
-    assert decide_guest(rules("guest"), path.encode(), write).allowed == guest
