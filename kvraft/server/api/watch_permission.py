@@ -1,0 +1,36 @@
+"""Authorizes an open v2 watch again after a change of users or roles.
+
+The check is lazy, so that a change costs nothing per watch while it is applied. A watch checks
+before it sends events, and its connection checks about once a second.
+
+Invariant: a watch sends nothing after its member has applied the change that forbids it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from kvraft.core.auth.model import User
+    from kvraft.server.api.access import AccessControl, NeededPermission
+
+
+class WatchPermission:
+    """The permission that one watch relies on."""
+
+    __slots__ = ("_access", "_checked_count", "_needed", "_user")
+
+    def __init__(self, access: AccessControl, user: User | None, needed: NeededPermission) -> None:
+        """`user`: see `AccessControl.admitted_user`."""
+        self._access = access
+        self._user = user
+        self._needed = needed
+        self._checked_count = access.auth.change_count
+
+    def is_valid(self) -> bool:
+        access = self._access
+        if self._checked_count != access.auth.change_count:
+            if not access.permits(self._user, self._needed):
+                return False
+            self._checked_count = access.auth.change_count
+        return True
