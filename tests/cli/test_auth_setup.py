@@ -463,7 +463,7 @@ def without_v2(start, monkeypatch):
 
 
 def disabling_v2(init):
-    return lambda *arguments, **options: init(*arguments, **options | {"disable_v2": True})
+    return lambda *arguments, **options: init(*arguments, **options | {"enable_v2": False})
 
 
 def add_v2_administrator(server):

@@ -168,10 +168,10 @@ class Client:
 class Wire:
     """A port over a fake member."""
 
-    def __init__(self, guards: Guards | None = None, *, disable_v2: bool = False) -> None:
+    def __init__(self, guards: Guards | None = None, *, enable_v2: bool | None = True) -> None:
         self.loop = FakeLoop()
         self.service = FakeService(clock=lambda: int(self.loop.now * 1e9))
-        self.port = ClientPort(self.service, cast(Any, self.loop), guards, disable_v2=disable_v2)
+        self.port = ClientPort(self.service, cast(Any, self.loop), guards, enable_v2=enable_v2)
 
     def client(self) -> Client:
         connection = self.port.connection()

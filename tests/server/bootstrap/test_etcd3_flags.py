@@ -402,11 +402,11 @@ def test_differences_from_etcd_3_are_logged(words, warnings):
 
 
 def test_only_an_explicit_setting_disables_v2_and_only_beside_v3(config):
-    assert parsed("--enable-v3", "--enable-v2=false").disable_v2
-    assert parsed("--enable-v3", environ={"ETCD_ENABLE_V2": "false"}).disable_v2
-    assert parsed("--enable-v3", config("enable-v2: false")).disable_v2
+    assert parsed("--enable-v3", "--enable-v2=false").enable_v2 is False
+    assert parsed("--enable-v3", environ={"ETCD_ENABLE_V2": "false"}).enable_v2 is False
+    assert parsed("--enable-v3", config("enable-v2: false")).enable_v2 is False
     for words in ("--enable-v3", "--enable-v3 --enable-v2", "--enable-v2=false"):
-        assert not parsed(*words.split(), environ={"ETCD_ENABLE_V2": ""}).disable_v2
+        assert parsed(*words.split(), environ={"ETCD_ENABLE_V2": ""}).enable_v2 is not False
 
 
 def test_trusted_ca_implies_client_cert_auth_only_with_etcd_3_settings(config):

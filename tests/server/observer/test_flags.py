@@ -8,7 +8,7 @@ from http.client import HTTPSConnection
 import pytest
 
 from jepsen_like.cluster.members import free_ports
-from kvraft.server.api import v2_gate
+from kvraft.server.api.access import DISABLED
 from kvraft.server.bootstrap import server_flags
 from tests.server.transport.authority import Authority
 from tests.server.v3.services import http, through
@@ -48,7 +48,7 @@ async def test_an_observer_disables_the_v2_keys_although_its_member_serves_them(
         assert (await http(member, "GET", "/v2/keys/"))[0] == 200
         for method, path in (("GET", "/v2/keys/"), ("PUT", "/v2/keys/a")):
             status, body = await http(observer, method, path)
-            assert (status, v2_gate.CLOSED in body.decode()) == (404, True)
+            assert (status, DISABLED in body.decode()) == (404, True)
 
 
 @pytest.mark.ci

@@ -10,7 +10,6 @@ from tests.system.integration.support import (
     put,
     start,
     value_of,
-    wait_for_log,
 )
 
 
@@ -34,7 +33,7 @@ def test_v3_settings_apply_and_keys_survive_a_start_without_the_flag(one):
     assert v3(one, "kv/range", key="keyA").body["kvs"][0]["version"] == "2"
 
 
-def test_disabled_v2_is_served_only_if_it_has_keys_and_members_can_join(new_cluster, tmp_path):
+def test_disabled_v2_hides_old_keys_and_members_can_join(new_cluster, tmp_path):
     one, joiner = new_cluster(2).members
     one.initial_cluster = f"{one.name}={one.peer_url}"
 
@@ -44,8 +43,8 @@ def test_disabled_v2_is_served_only_if_it_has_keys_and_members_can_join(new_clus
     put(start(one), "old", "v")
     one.terminate()
     one.extra_flags = ("--enable-v3", "--enable-v2=false")
-    wait_for_log(start(one), "despite --enable-v2=false")
-    assert one.call("DELETE", "/v2/keys/old").status == 200
+    assert start(one).call("GET", "/v2/keys/old").status == 404
+    assert one.call("GET", "/ui/names/").status == 404
     assert set_log_level() == 204
     assert v3(one, "auth/user/add", name="root", password="pw").status == 200
     assert v3(one, "auth/user/grant", user="root", role="root").status == 200

@@ -398,7 +398,11 @@ def test_v3_without_a_decision_on_compaction_is_a_warning(place):
 
 def test_v2_keys_are_a_warning_if_v2_is_disabled(place):
     place.create_member(Request(Op.SET, b"/k", b"v"))
-    _only_finding(WARNING, _examine(place, "--enable-v3", "--enable-v2=false"), "served despite")
+    _only_finding(
+        WARNING,
+        _examine(place, "--enable-v3", "--enable-v2=false"),
+        "has v2 keys, but --enable-v2=false closes them",
+    )
 
 
 def test_force_new_cluster_needs_data_and_is_not_an_ordinary_restart(place):

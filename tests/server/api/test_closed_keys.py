@@ -1,0 +1,38 @@
+"""`--enable-v2=false` at a client port, over a fake member."""
+
+import pytest
+
+from kvraft.core.store.request import Op, Request
+from kvraft.server.api.access import DISABLED
+from tests.server.api.wire import Wire
+
+
+@pytest.fixture
+def wire():
+    return Wire(enable_v2=False)
+
+
+@pytest.mark.parametrize("method", [b"GET", b"PUT", b"POST", b"DELETE"])
+@pytest.mark.parametrize(
+    "target",
+    [b"/v2/keys", b"/v2/keys/", b"/v2/keys/a", b"/v2/%6beys/a", b"/v2/keys/a?recursive=true"],
+)
+def test_the_flag_closes_even_a_store_with_keys(wire, client, method, target):
+    wire.service.store.apply(Request(Op.SET, b"/a", b"old"))
+    index = wire.service.store.index
+    body = b"value=1" if method in (b"PUT", b"POST") else None
+    for _ in range(2):  # a repeated request may skip the parser
+        response = wire.request(method, target, body, client=client)
+        assert (response.status, DISABLED.encode() in response.body) == (404, True)
+    assert wire.service.store.index == index
+
+
+def test_other_v2_routes_are_served(wire):
+    for target in (b"/v2/members", b"/v2/stats/self", b"/v2/auth/enable", b"/health"):
+        assert wire.request(b"GET", target).status == 200
+
+
+def test_the_reservation_of_a_joining_member_does_not_open_the_store(wire):
+    assert wire.request(b"PUT", b"/v2/keys/_kvraft-joining-6d32", b"value=url").status == 201
+    for key in (b"a", b"_kvraft-joining-6d33/a"):
+        assert wire.request(b"PUT", b"/v2/keys/" + key, b"value=1").status == 404
