@@ -8,6 +8,8 @@ import bcrypt
 
 from kvraft.core.auth import model
 from kvraft.core.auth.model import Access, Role, User
+from kvraft.core.mvcc import auth as v3_auth
+from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.request import Op, Request
 from tests.server.api.fakes import FakeService
 
@@ -55,3 +57,10 @@ def protect(service: FakeService, on: bool = True) -> None:
         put_record(service, name, value)
     put_user(service, "root", "root")
     put_record(service, model.SWITCH, b"true" if on else b"false")
+
+
+def protect_v3(service: FakeService) -> None:
+    service.store.v3 = v3 = MvccStore()
+    v3.auth.put_user(v3_auth.User("root", HASH, 1, ("root",)))
+    v3.auth.put_user(v3_auth.User("app", HASH, 1, ()))
+    v3.auth.is_enabled = True

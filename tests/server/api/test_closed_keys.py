@@ -1,10 +1,12 @@
-"""`--enable-v2=false` at a client port, over a fake member."""
+"""`--enable-v2=false`, and v3 auth without `--enable-v2`, over a fake member."""
 
 import pytest
 
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.access import DISABLED
+from tests.server.api.protected import ROOT, protect_v3
 from tests.server.api.wire import Wire
+from tests.support.raw_http import request
 
 
 @pytest.fixture
@@ -36,3 +38,17 @@ def test_the_reservation_of_a_joining_member_does_not_open_the_store(wire):
     assert wire.request(b"PUT", b"/v2/keys/_kvraft-joining-6d32", b"value=url").status == 201
     for key in (b"a", b"_kvraft-joining-6d33/a"):
         assert wire.request(b"PUT", b"/v2/keys/" + key, b"value=1").status == 404
+
+
+@pytest.mark.parametrize(("headers", "is_allowed"), [((), False), ((ROOT,), True)])
+def test_a_pending_reservation_is_authorized_again_as_an_administrators(
+    wire, client, headers, is_allowed
+):
+    """The member had missed `auth setup`, so the leader has sent the write back."""
+    wire.service.held, resumed = [], []
+    client.send(request(b"PUT", b"/v2/keys/_kvraft-joining-6d34", b"value=url", *headers))
+    protect_v3(wire.service)
+    client.connection.reauthorize(wire.service.held[0][0], lambda: resumed.append(True))
+    wire.loop.run()
+    assert bool(resumed) is is_allowed
+    assert client.take().startswith(b"HTTP/1.1 401") is not is_allowed
