@@ -39,6 +39,7 @@ class ClusterOptions(TypedDict, total=False):
     cors: Words
     host_whitelist: Words
     strict_reconfig_check: bool | None
+    enable_v2: bool | None
     reported_version: Literal["3.5", "3.6"] | None
     quota_backend_bytes: int | None
     auto_compaction_mode: Literal["periodic", "revision"] | None

@@ -19,7 +19,7 @@ from tests.support.loops import TIMEOUT_S
 from tests.support.sockets import ANY
 
 NOT_EMBEDDED = """
-    ca_file check config_file debug discovery_fallback enable_v2 log_format log_level log_outputs
+    ca_file check config_file debug discovery_fallback log_format log_level log_outputs
     log_package_levels logger max_behind peer_ca_file proxy proxy_dial_timeout proxy_failure_wait
     proxy_read_timeout proxy_refresh_interval proxy_write_timeout version
 """.split()

@@ -33,4 +33,4 @@ class WatchPermission:
             if not access.permits(self._user, self._needed):
                 return False
             self._checked_count = access.auth.change_count
-        return True
+        return not access.is_closed()

@@ -3,8 +3,8 @@
 import pytest
 
 from kvraft.core.store.request import Op, Request
-from kvraft.server.api.access import DISABLED
-from tests.server.api.protected import ROOT, protect_v3
+from kvraft.server.api.access import CLOSED_BY_V3, DISABLED
+from tests.server.api.protected import ROOT, protect, protect_v3
 from tests.server.api.wire import Wire
 from tests.support.raw_http import request
 
@@ -52,3 +52,21 @@ def test_a_pending_reservation_is_authorized_again_as_an_administrators(
     wire.loop.run()
     assert bool(resumed) is is_allowed
     assert client.take().startswith(b"HTTP/1.1 401") is not is_allowed
+
+
+@pytest.mark.parametrize(("enable_v2", "is_closed"), [(None, True), (True, False)])
+def test_v3_auth_alone_closes_the_keys_unless_the_flag_is_explicit(enable_v2, is_closed):
+    wire = Wire(enable_v2=enable_v2)
+    client, watch = wire.client(), wire.client()
+    assert wire.request(b"PUT", b"/v2/keys/a", b"value=1", client=client).status == 201
+    watch.send(request(b"GET", b"/v2/keys/a?wait=true"))
+    protect_v3(wire.service)
+    for method, body in (b"PUT", b"value=2"), (b"GET", None):
+        response = wire.request(method, b"/v2/keys/a", body, client=client)
+        assert response.status == (401 if is_closed else 200)
+        assert (CLOSED_BY_V3.encode() in response.body) is is_closed
+    watch.connection.check_deadline(wire.loop.now)
+    wire.loop.run()
+    assert watch.closed is is_closed
+    protect(wire.service)
+    assert wire.request(b"GET", b"/v2/keys/a", None, ROOT).status == 200

@@ -571,3 +571,9 @@ def test_applications_variable_stops_only_a_member_without_v3(variable, value, w
 )
 def test_loopback_address_of_a_variable_stays_on_loopback_with_v3(words, environ, listens_on):
     assert parsed(*words, environ=environ).listen_client_urls == (f"http://{listens_on}",)
+
+
+def test_only_an_explicit_flag_keeps_v2_open_beside_v3_auth():
+    assert parsed("--enable-v3").enable_v2 is None
+    assert parsed("--enable-v3", "--enable-v2").enable_v2 is True
+    assert parsed().enable_v2 is True

@@ -22,7 +22,11 @@ def test_certificate_cn_is_the_user_and_an_open_v2_api_is_reported(new_cluster, 
     ca, cluster = Authority(tmp_path), new_cluster(1, "--enable-v3")
     (member,) = cluster.members
     member.client_url = member.client_url.replace("http:", "https:")
-    member.extra_flags = (*member.extra_flags, *tls_flags(ca.issue("member", "127.0.0.1")))
+    member.extra_flags = (
+        *member.extra_flags,
+        "--enable-v2",
+        *tls_flags(ca.issue("member", "127.0.0.1")),
+    )
     member.context = ca.context(ca.issue("root", common_name="root"))
     cluster.start()
 

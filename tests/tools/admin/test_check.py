@@ -23,11 +23,14 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.core.raft.entry import Entry, EntryKind, HardState
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.store.request import Op, Request, encode_request
+from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.tools.admin import check
 from kvraft.tools.admin.check import Severity
+from tests.server.api.fakes import FakeService
+from tests.server.api.protected import protect_v3
 from tests.server.bootstrap.helpers import parsed
 from tests.server.transport.authority import FAR, LONG_AGO, OUTDATED, Authority
 from tests.support.sockets import closed_url
@@ -669,3 +672,14 @@ def test_peer_certificate_is_verified_as_by_a_peer(place, subject, extension, ca
     errors = _texts(ERROR, _examine(place, *words, f"default={url},other={other}"))
     assert [cause in text for text in errors] == ([True] if cause else [])
     assert set(errors) <= set(_texts(WARNING, alone))
+
+
+@pytest.mark.parametrize(
+    ("flags", "part"), [((), "keys are closed"), (("--enable-v2",), "any client")]
+)
+def test_v2_keys_beside_only_v3_auth_are_a_warning(flags, part):
+    service = FakeService()
+    protect_v3(service)
+    service.store.apply(Request(Op.SET, b"/k", b"v"))
+    enable_v2 = server_settings.parse(["--enable-v3", *flags], {}).enable_v2
+    _only_finding(WARNING, list(check._check_auth(service.store, enable_v2)), part)
