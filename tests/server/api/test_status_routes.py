@@ -6,6 +6,7 @@ import json
 import pytest
 
 from kvraft.server.api.profiling import add_profiling_routes
+from tests.server.api.protected import ROOT, protect
 from tests.support.raw_http import get, request
 
 PLAIN = b"text/plain; charset=utf-8"
@@ -181,3 +182,11 @@ def test_stats_routes_report_member_leader_observers_and_store(wire, client):
     assert list(store)[-1] == "watchers"
     assert store["watchers"] == 1
     assert (store["createSuccess"], store["setsSuccess"]) == (1, 2)
+
+
+def test_only_an_administrator_sets_the_log_level(wire):
+    protect(wire.service)
+    body = b'{"Level":"INFO"}'
+    assert wire.request(b"PUT", LOG, body).status == 401
+    assert wire.service.diagnostics.levels == []
+    assert wire.request(b"PUT", LOG, body, ROOT).status == 204

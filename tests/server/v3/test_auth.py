@@ -424,3 +424,15 @@ async def test_logins_and_new_tokens_fail_at_once_where_a_hung_disk_stops_replic
         sick.member.files.syncing.set()
         await until(lambda: not readiness.is_cut_off())
         assert await login(sick, "app")
+
+
+@pytest.mark.ci
+async def test_v2_auth_alone_protects_the_leadership_and_the_alarms(tmp_path):
+    async with serving(tmp_path) as [client]:
+        await enable_v2_auth(client)
+        alarm = mvcc.AlarmRequest(mvcc.ALARM_ACTIVATE, client.id, mvcc.NOSPACE)
+        move = m.MoveLeaderRequest(client.id)
+        for method, request in ("Maintenance/Alarm", alarm), ("Maintenance/MoveLeader", move):
+            assert await failure(client.call(method, request)) == V2_ROOT_REQUIRED
+        # No client can log in to v3, so a full quota must be curable without that.
+        await client.call("Maintenance/Alarm", alarm._replace(action=mvcc.ALARM_DEACTIVATE))

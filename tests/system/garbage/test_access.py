@@ -31,7 +31,7 @@ OPEN_TO_EVERYBODY = {
         /readyz/serializable_read /readyz/writable
         /debug/vars *:/debug/pprof *:/debug/pprof/cmdline *:/debug/pprof/gc *:/debug/pprof/goroutine
         *:/debug/pprof/heap *:/debug/pprof/tasks *:/debug/pprof/threadcreate
-        PUT:/config/local/log *:/v2/config/local/proxy
+        *:/v2/config/local/proxy
         /v2/auth/enable /v2/machines /v2/members /v2/members/
         /v2/stats/leader /v2/stats/observers /v2/stats/self /v2/stats/store
     """,
