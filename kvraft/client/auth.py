@@ -125,7 +125,7 @@ class Auth:
         return _parse_role(await self._put(name_target(ROLES, name), document))
 
     async def remove_role(self, name: str) -> None:
-        """Delete a role; its name stays in the role lists of users."""
+        """Revoke a role from its users, and delete it. In etcd, its users keep its name."""
         await self._change("DELETE", name_target(ROLES, name))
 
     async def grant(

@@ -1,13 +1,14 @@
 """The routes of auth, row by row (etcd-2.3.8.md, sections 22.1 to 22.5), on the wire."""
 
 import json
+from urllib.parse import quote
 
 import pytest
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api import password as passwords_module
 from kvraft.server.api.auth import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
-from tests.server.api.protected import INSUFFICIENT, ROOT, basic, protect, put_user
+from tests.server.api.protected import INSUFFICIENT, ROOT, basic, protect, put_role, put_user
 from tests.server.api.wire import Wire
 
 JSON_TYPE = b"Content-Type: application/json"
@@ -200,3 +201,15 @@ def test_delete_disables_auth_and_put_enables_it(wire, send):
     for method, anonymous_status in (("DELETE", 200), ("PUT", 401)):
         assert send(method, "/enable", None, ROOT).status == 200
         assert send("GET", "/users").status == anonymous_status
+
+
+@pytest.mark.parametrize("role", ["app", "r&d<é>"])
+def test_a_new_role_does_not_inherit_the_users_of_a_deleted_one(wire, role):
+    protect(wire.service)
+    put_role(wire.service, role, ("/*",))
+    for user, roles in {"ann": (role,), "bob": ("other", role), role: ("other",)}.items():
+        put_user(wire.service, user, *roles)
+    target = b"/v2/auth/roles/" + quote(role).encode()
+    assert wire.request(b"DELETE", target, None, ROOT).status == 200
+    roles = [wire.port.auth.user(name).roles or () for name in ("ann", "bob", role)]
+    assert roles == [(), ("other",), ("other",)]

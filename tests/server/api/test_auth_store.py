@@ -140,6 +140,7 @@ def test_changes_are_logged(member: Member, caplog: pytest.LogCaptureFixture) ->
         "updated user bob",
         "created new role r",
         "updated role r",
+        "updated user bob",
         "deleted role r",
     ]
 
