@@ -7,11 +7,21 @@ or a prefix that ends in `*`. (etcd-2.3.8.md, section 22.)
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from kvraft.client import requests, responses
-from kvraft.client.codec import AUTH_ENABLE, ROLES, USERS, list_of, role_of, user_of
-from kvraft.client.errors import AuthError
+from kvraft.client.codec import (
+    ALL_KEYS,
+    AUTH_ENABLE,
+    GUEST,
+    ROLES,
+    USERS,
+    list_of,
+    role_of,
+    user_of,
+)
+from kvraft.client.errors import AuthError, ClientError
 from kvraft.client.requests import Request, name_target
 from kvraft.client.responses import ApiResponse, parsing
 
@@ -44,8 +54,22 @@ class Auth:
         return (await self._read(AUTH_ENABLE)).get("enabled") is True
 
     async def enable(self) -> None:
-        """Enable authentication; the user root must exist."""
-        await self._change("PUT", AUTH_ENABLE)
+        """Enable authentication; the user root must exist.
+
+        Clients without a password have the role guest. If that is missing, it is created without
+        permissions.
+        """
+        # The server would create it with full access.
+        is_new = (await self._call(requests.read(name_target(ROLES, GUEST), 404))).status == 404
+        if is_new:
+            await self.add_role(GUEST)
+        try:
+            await self._change("PUT", AUTH_ENABLE)
+        except ClientError:
+            if is_new:
+                with suppress(ClientError):
+                    await self.remove_role(GUEST)
+            raise
 
     async def disable(self) -> None:
         """Disable authentication."""
@@ -140,6 +164,11 @@ class Auth:
     ) -> RoleRecord:
         """Remove key patterns from a role's permissions, and return the updated role."""
         document = {"role": name, "revoke": _permissions(read, write)}
+        # Recipes for etcd revoke the full access that its guests get when auth is enabled.
+        if name == GUEST and {*read, *write} == {ALL_KEYS}:
+            role = await self.role(name)
+            if not ({*read} & {*role.read} or {*write} & {*role.write}):
+                return role
         return _parse_role(await self._put(name_target(ROLES, name), document))
 
     # --- calls --------------------------------------------------------------------------

@@ -91,6 +91,7 @@ def test_user_list_and_role_list_print_one_name_per_line(cluster):
 def test_server_error_message_is_printed_except_by_role_list(cluster):
     for path in (AL, R, "/v2/auth/users", "/v2/auth/roles"):
         cluster.put("GET", path, 401, {"message": "Insufficient credentials"})
+    cluster.put("GET", "/v2/auth/roles/guest", 200, {"role": "guest"})
     cluster.put("PUT", "/v2/auth/enable", 409, {"message": "auth: already enabled"})
     assert cluster.ctl("user", "list") == failed_with("Insufficient credentials")
     assert cluster.ctl("user", "get", "al") == failed_with("Insufficient credentials")
@@ -204,6 +205,7 @@ def test_user_name_is_escaped_and_cleaned_in_the_request_path(cluster, name, pat
 
 def test_login_password_is_prompted_for_and_sent(cluster):
     cluster.put("PUT", "/v2/auth/enable", 200)
+    cluster.put("GET", "/v2/auth/roles/guest", 200, {"role": "guest"})
     done = cluster.ctl("-u", "root", "auth", "enable", typed=b"pw\n")
     assert done == Ran(0, "Password: \nAuthentication Enabled\n", "")
     assert cluster.stub.seen[-1].headers["authorization"] == "Basic cm9vdDpwdw=="

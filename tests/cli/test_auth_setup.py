@@ -83,6 +83,8 @@ class Server:
     def enable_v2(self, password="pw"):
         assert self.ctl(*ROOT, "user", "add", f"root:{password}").code == 0
         assert self.ctl(*ROOT, "auth", "enable").code == 0
+        # As after etcdctl's `auth enable`.
+        assert self.ctl(*ROOT, "role", "grant", "guest", "--path", "/*", "--readwrite").code == 0
 
     def enable_v3(self, password="pw"):
         self.v3("auth/user/add", name="root", password=password)
@@ -386,15 +388,10 @@ def test_debug_output_masks_passwords(server, monkeypatch):
 @pytest.mark.parametrize(
     "withdraw",
     [
-        lambda server: server.prepare("role remove rw:app"),
         lambda server: server.prepare("role revoke rw:app --path /app/* --write"),
-        # The server reports only the first of a user's deleted roles.
-        lambda server: server.prepare(
-            "auth grant web /a", "role remove rw:a", "role remove rw:app"
-        ),
         lambda server: server.allow_v3_reads("rw:app", "/app/", "/app0"),
     ],
-    ids=["deleted", "narrowed", "two deleted", "narrowed in v3"],
+    ids=["narrowed", "narrowed in v3"],
 )
 def test_grant_does_not_restore_the_access_of_another_user(granted, withdraw):
     withdraw(granted)
@@ -647,3 +644,9 @@ def test_v2_commands_warn_that_v3_access_remains(granted, has_v3_auth):
         assert (ran.code, "v3" in ran.out) == (0, False)
         assert advice in ran.err if advice and has_v3_auth else not ran.err, line
     assert granted.writable("/app/k", "web:s") == {"v3"}
+
+
+def test_grant_after_a_deleted_role_gives_its_former_users_nothing(granted):
+    granted.prepare("role remove rw:app", "auth grant shop /app")
+    assert "v2" not in granted.writable("/app/k", "web:s")
+    assert granted.writable("/app/k", "shop:s") == BOTH

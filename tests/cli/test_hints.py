@@ -147,7 +147,7 @@ def test_auth_help_lists_setup_and_grant_on_a_terminal():
 
 
 @pytest.mark.ci
-def test_auth_enable_warns_while_guests_can_write(start_member):
+def test_auth_enable_describes_the_access_of_guests(start_member):
     member = start_member()
     member.client.auth.add_user("root", "pw")
     timeouts = ("--timeout=60s", "--total-timeout=60s")  # password hashing on a busy machine
@@ -155,7 +155,7 @@ def test_auth_enable_warns_while_guests_can_write(start_member):
     setup = f"kvraftctl --endpoints={member.url} auth setup"
     warning = "any client can still write to {} without a password; to stop that:".format
     for guest, hint in (
-        (None, f"{warning('/*')} `{setup}`"),
+        (None, "clients without a password have no access; to grant some: `kvraftctl "),
         ((["/r"], ["/w"]), f"{warning('/w')} `{setup}`"),
         ((["/*"], []), ""),
     ):

@@ -360,3 +360,16 @@ async def test_only_one_concurrent_add_user_succeeds() -> None:
         assert outcomes.count(None) == 1
         rejected = [str(outcome) for outcome in outcomes if isinstance(outcome, AuthError)]
         assert rejected == ["auth: User ann already exists."] * 3
+
+
+async def test_enabling_auth_gives_guests_no_access():
+    async with Node() as node, node.client() as guest:
+        with pytest.raises(AuthError, match="No root user"):
+            await guest.auth.enable()
+        assert [role.name for role in await guest.auth.roles()] == ["root"]
+        await guest.auth.add_user("root", "pw")
+        await guest.auth.enable()
+        with pytest.raises(Unauthorized):
+            await guest.set("/a", "1")
+        async with node.client(username="root", password="pw") as root:
+            assert await root.auth.revoke("guest", read=["/*"], write=["/*"]) == ("guest", (), ())
