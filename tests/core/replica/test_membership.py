@@ -13,7 +13,7 @@ from kvraft.core.replica.membership import (
     MembershipStatus,
     Removals,
 )
-from kvraft.core.replica.outcomes import ChangeRejection, MemberInfo
+from kvraft.core.replica.outcomes import ChangeKind, ChangeRejection, MemberChange, MemberInfo
 from kvraft.core.store.store import Store
 from tests.core.replica.replicas import ELECTION_TICKS, Cluster, led_by_one
 
@@ -372,3 +372,13 @@ def test_removal_reported_by_a_peer_rejects_client_requests(cluster: Cluster) ->
     cluster[3].removal_reported(1)
     assert not waiting.unavailable.definite or waiting.unavailable.cause
     assert cluster.put(3, b"/b").unavailable.definite
+
+
+@pytest.mark.parametrize(("target", "is_safe"), [(4, True), (2, False)])
+def test_only_the_removal_of_a_voter_can_be_unsafe(target, is_safe):
+    """Members 4 and 5 were added with mistyped URLs, and the voter 3 has died."""
+    members = {n: MemberInfo(n, f"m{n}" if n < 4 else "", (), ()) for n in range(1, 6)}
+    status = membership.MembershipStatus(members, (1, 2, 3), (1, 2).__contains__)
+    v2 = membership.quorum_risk(status, ConfChange(ConfChangeKind.REMOVE, target, b""))
+    v3 = membership.v3_quorum_risk(status, MemberChange(ChangeKind.REMOVE, target))
+    assert (v2 is None, v3 is None) == (is_safe, is_safe)
