@@ -1,8 +1,11 @@
 """From requests on keys to operations, errors and documents (etcd-2.3.8.md, sections 4 to 7)."""
 
+import pytest
+
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store import limits
 from kvraft.core.store.request import Op, Request
+from kvraft.server.api.keys import MAX_TTL_S
 from tests.server.api.protected import protect
 from tests.support.raw_http import get, parse_responses, put, request
 
@@ -177,3 +180,14 @@ def test_reads_keep_the_remaining_ttl(wire, client):
     wire.loop.advance(30)
     assert ttl(client.request(get(KEY))) == b"70"
     assert ttl(client.request(get(KEY + b"?recursive=true"))) == b"70"
+
+
+@pytest.mark.parametrize("query", [b"", b"&prevExist=true", b"&prevValue=v", b"&refresh=true"])
+@pytest.mark.parametrize(("ttl_s", "has_ttl"), [(MAX_TTL_S, True), (9_999_999_999, False)])
+def test_a_huge_ttl_never_expires_its_key(wire, query, ttl_s, has_ttl):
+    wire.request(b"PUT", b"/v2/keys/a", b"value=v&ttl=1")
+    assert wire.request(b"PUT", b"/v2/keys/a?ttl=%d%b" % (ttl_s, query)).status == 200
+    wire.loop.advance(3)
+    wire.service.sync()
+    assert wire.request(b"GET", b"/v2/keys/a").status == 200
+    assert wire.service.store.has_ttls() is has_ttl
