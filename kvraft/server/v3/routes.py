@@ -190,7 +190,7 @@ ROUTES: Final = (
            messages.MoveLeaderRequest,
            member=lambda s: s.maintenance.move_leader),
     _unary(CLUSTER + "MemberList", "cluster/member/list", messages.MemberListRequest,
-           member=lambda s: s.cluster.list_members),
+           member=lambda s: s.cluster.list_members, is_public=True),
     _unary(CLUSTER + "MemberAdd", "cluster/member/add", messages.MemberAddRequest,
            member=lambda s: s.cluster.add),
     _unary(CLUSTER + "MemberRemove", "cluster/member/remove", messages.MemberRef,

@@ -28,7 +28,7 @@ PUT = mvcc.PutRequest(b"app/k", b"v")
 
 
 @pytest.mark.ci
-async def test_v3_methods_require_a_user_except_login_auth_status_and_health(tmp_path):
+async def test_v3_methods_require_a_user_except_for_logins_members_and_health(tmp_path):
     leader = m.LeaderKey(b"n", b"n/1", 1)
     requests = {
         mvcc.RangeRequest: READ,
@@ -55,6 +55,7 @@ async def test_v3_methods_require_a_user_except_login_auth_status_and_health(tmp
             "Watch/Watch",
             "Auth/Authenticate",
             "Auth/AuthStatus",
+            "Cluster/MemberList",
             "Health/Check",
         }:
             assert (await failure(client.call(name)))[0] == errors.Code.UNIMPLEMENTED
@@ -325,15 +326,15 @@ async def assert_administrator(client, credentials):
 
 
 @pytest.mark.ci
-async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path):
+async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path, caplog):
     async with serving(tmp_path) as [client]:
         assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
         await protect(client)
         await assert_not_administrators(client, None, b"app:secret", b"root:x", b"root:other")
-        for path in ("/v2/members", "/v2/auth/enable"):
+        for path in ("/v2/members", "/v2/auth/enable", "/v2/keys/"):
             assert await status_as(client, None, "GET", path) == 200
-        assert await status_as(client, None, "GET", "/v2/keys/") == 401
         await assert_administrator(client, b"root:secret")
+        await until(lambda: "auth is enabled for the v3 API only" in caplog.text)
 
 
 @pytest.mark.ci
@@ -436,3 +437,12 @@ async def test_v2_auth_alone_protects_the_leadership_and_the_alarms(tmp_path):
             assert await failure(client.call(method, request)) == V2_ROOT_REQUIRED
         # No client can log in to v3, so a full quota must be curable without that.
         await client.call("Maintenance/Alarm", alarm._replace(action=mvcc.ALARM_DEACTIVATE))
+
+
+@pytest.mark.ci
+async def test_the_members_are_listed_without_a_login(tmp_path):
+    async with serving(tmp_path) as [client]:
+        await protect(client)
+        assert [each.id for each in (await client.call("Cluster/MemberList")).members] == [
+            client.id
+        ]

@@ -35,9 +35,9 @@ OPEN_TO_EVERYBODY = {
         /v2/auth/enable /v2/machines /v2/members /v2/members/
         /v2/stats/leader /v2/stats/observers /v2/stats/self /v2/stats/store
     """,
-    "v3": "Authenticate AuthStatus Check Downgrade",
+    "v3": "Authenticate AuthStatus Check Downgrade MemberList",
 }
-OPEN_TO_ANY_USER = {"http": "", "v3": "Alarm LeaseGrant MemberList Status ui/leases ui/locks"}
+OPEN_TO_ANY_USER = {"http": "", "v3": "Alarm LeaseGrant Status ui/leases ui/locks"}
 OPEN_TO_READERS = {
     "http": "/ui/names/ /v2/keys /v2/keys/",
     "v3": "Leader LeaseLeases LeaseTimeToLive Observe Range Txn Watch ui/names",
