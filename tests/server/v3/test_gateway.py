@@ -49,6 +49,15 @@ async def test_pipelined_requests_are_served_in_order(server):
     assert responses[3].document["kvs"][0]["value"] == "MQ=="
 
 
+async def test_a_websocket_gets_the_reason(server):
+    headers = b"Connection: Upgrade", b"Upgrade: websocket", b"Sec-WebSocket-Key: a2V5"
+    [response] = await server.connect(Client).responses(
+        request(b"GET", b"/v3/watch", None, *headers)
+    )
+    assert (response.status, response.document["code"]) == (501, 12)
+    assert "WebSocket" in response.document["message"]
+
+
 async def test_invalid_bodies_are_rejected(server):
     client = server.connect(Client)
     for sent, status, text in [
