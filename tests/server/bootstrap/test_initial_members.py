@@ -83,7 +83,10 @@ async def test_srv_records_provide_the_initial_members(monkeypatch, proxy):
         found = await with_initial_members(given)
         assert found.initial_cluster == {"a": ("http://a:1",), "0": ("http://b:1",)}
         assert found.initial_cluster_token == "t"
-    assert call.arguments == (("e.com", "a", ("http://a:1",)), {"proxy": proxy})
+    assert call.arguments == (
+        ("e.com", "a", ("http://a:1",)),
+        {"proxy": proxy, "is_new": not proxy},
+    )
     monkeypatch.setattr(srv, "srv_cluster", FakeCall(SrvFailed("x", LINES)))
     with pytest.raises(StartRefused) as caught:
         await with_initial_members(given)

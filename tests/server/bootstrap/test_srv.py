@@ -163,3 +163,9 @@ async def test_system_resolver_resolves_host_addresses():
     assert await SystemResolver().address("localhost") == "127.0.0.1"
     with pytest.raises(LookupFailed, match=r"lookup a\.invalid: no such host"):
         await SystemResolver().address("a.invalid")
+
+
+async def test_unresolvable_target_is_a_member_of_a_new_cluster():
+    resolver = FakeResolver({PLAIN: [SrvTarget("late", 1), SrvTarget("b", 2)]}, {"b": "10.0.0.2"})
+    cluster = await srv_cluster("example.com", "x", ["http://b:2"], resolver, is_new=True)
+    assert cluster == "0=http://late:1,x=http://b:2"
