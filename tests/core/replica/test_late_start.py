@@ -7,13 +7,11 @@ from kvraft.core.store.event import Event
 from tests.core.replica.replicas import TIMEOUT_TICKS, Cluster, led_by_one
 
 
-def with_late_member(initial_term: int | None = None) -> Cluster:
+def with_late_member() -> Cluster:
     """Member 3 joins a running cluster. It receives heartbeats, but no entries."""
     cluster = Cluster(3)
     del cluster.replicas[3]
-    core = cluster.elect(1).core
-    if initial_term is not None:
-        core.settings = core.settings._replace(initial_term=initial_term)
+    cluster.elect(1)
     cluster.drop = lambda frame: type(frame) is Append and frame.to == 3
     cluster.join(3, "m3")
     cluster.tick(3)
@@ -63,10 +61,6 @@ def test_voter_that_never_stored_an_entry_completes_a_quorum() -> None:
     write = cluster.put(3, b"/a")
     cluster.tick()
     assert isinstance(write.outcome, Event)
-
-
-def test_leader_in_memory_does_not_wait() -> None:
-    assert with_late_member(initial_term=0)[1].core.started == {1, 2, 3}
 
 
 def test_blank_learner_publishes_its_name() -> None:

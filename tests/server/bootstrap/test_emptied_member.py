@@ -147,7 +147,7 @@ async def test_new_cluster_reports_no_emptied_member(trio, caplog):
 
 @pytest.mark.asyncio
 @pytest.mark.ci
-async def test_in_memory_node_that_returns_empty_completes_a_quorum(trio):
+async def test_in_memory_node_that_returns_empty_completes_no_quorum(trio):
     async def start(name):
         node = kvraft.Node(name=name, peer_url=trio.peer_urls[name], initial_cluster=trio.peer_urls)
         trio.running.push_async_callback(node.kill)
@@ -164,7 +164,8 @@ async def test_in_memory_node_that_returns_empty_completes_a_quorum(trio):
     await c.start()
     core = c.running_member.replica.core
     await until(lambda: core.leader or core.emptied_voters())
-    assert not core.emptied_voters()
+    assert (core.leader, core.emptied_voters()) == (0, {b.running_member.member.member_id})
+    await a.start()
     await write(b, "/after")
     assert (await b.get("/before")).value == "value"
 
