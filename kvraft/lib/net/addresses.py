@@ -56,3 +56,13 @@ def path_prefix(url: str) -> str:
 def to_tls_server_name(host: str) -> str:
     """Strip the IPv6 zone and the trailing dot from a host, since certificates have neither."""
     return host.partition("%")[0].rstrip(".")
+
+
+def is_loopback(host: str) -> bool:
+    """Whether this is a loopback address, or the name localhost; nothing is resolved."""
+    from ipaddress import ip_address  # clients start faster without it
+
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -127,7 +127,7 @@ async def test_flags_of_another_cluster_log_a_warning(tmp_path, caplog):
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize("history", ["alone", "with a peer", "shrunk"])
-async def test_longer_list_logs_a_warning_unless_the_member_has_had_peers(
+async def test_longer_list_is_refused_unless_the_member_has_had_peers(
     tmp_path, caplog, history, has_snapshot
 ):
     with closing(RecordedCluster(tmp_path / "data", 1 if history == "alone" else 2)) as cluster:
@@ -140,7 +140,12 @@ async def test_longer_list_logs_a_warning_unless_the_member_has_had_peers(
     words = ("--data-dir", str(cluster.path), "--initial-cluster")
     await _open(parsed(*words, f"default={PEER}"))
     assert "stays alone" not in caplog.text
-    await _open(parsed(*words, f"default={PEER},b=http://127.0.0.1:2"))
+    words += (f"default={PEER},b=http://127.0.0.1:2",)
+    if history == "alone":
+        with pytest.raises(StartRefused, match="holds a single-member cluster"):
+            await _open(parsed(*words))
+        words += ("--initial-cluster-state=existing",)
+    await _open(parsed(*words))
     assert ("stays alone" in caplog.text) == (history == "alone")
 
 
@@ -318,3 +323,12 @@ async def test_force_flag_removes_members_again_only_after_a_start_without_it(tm
 async def test_wal_retention_of_a_few_seconds_logs_a_warning(tmp_path, retention, warns):
     lines = _settings(tmp_path, "--wal-retention", retention).lines
     assert any("is only 24 seconds" in line.text for line in lines) == warns
+
+
+@pytest.mark.parametrize("flag", ["--discovery=http://127.0.0.1:1/token", "--discovery-srv=a.test"])
+async def test_discovery_is_refused_after_a_start_without_settings(tmp_path, flag):
+    words = ("--data-dir", str(tmp_path / "data"))
+    await _open(parsed(*words))
+    await _open(parsed(*words, flag))
+    with pytest.raises(StartRefused, match="but discovery would make"):
+        await _open(parsed(*words, flag, "--initial-advertise-peer-urls=http://10.0.0.1:2380"))

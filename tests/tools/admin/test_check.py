@@ -119,10 +119,12 @@ def test_server_cannot_start_on_the_data_of_a_state_machine(place):
     assert "cannot apply entry 2 " in _only_finding(ERROR, _examine(place), "state machine")
 
 
-def test_member_that_ran_alone_warns_about_a_longer_list(place):
+def test_member_that_ran_alone_cannot_start_with_a_longer_list(place):
     place.create_member()
     assert "stays alone" not in str(_examine(place))
-    found = _examine(place, "--initial-cluster", f"default={place.peer},b={closed_url()}")
+    words = "--initial-cluster", f"default={place.peer},b={closed_url()}"
+    _only_finding(ERROR, _examine(place, *words), "holds a single-member cluster")
+    found = _examine(place, *words, "--initial-cluster-state=existing")
     _only_finding(WARNING, found, "Ignoring the 2 members")
     assert _texts(ERROR, found) == []
 
