@@ -11,7 +11,7 @@ import pytest_asyncio
 import kvraft
 from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.core import ids
-from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.core.replica.outcomes import ChangeKind, MemberChange, MemberInfo
 from kvraft.server.bootstrap.rendezvous import Proposal, _chosen_ids
 from kvraft.server.bootstrap.running_cluster import RemoteCluster
 from tests.support.loops import TIMEOUT_S, until
@@ -178,3 +178,30 @@ def test_proposed_id_is_not_used_once_a_peer_has_removed_it():
     current = lagging._replace(members=tuple(members[:2]))
     assert _chosen_ids({"a": lagging, "b": lagging, "c": own}, own) == {"a": 1, "b": 2, "c": 3}
     assert _chosen_ids({"a": lagging, "b": current, "c": own}, own) == {}
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_emptied_founder_serves_no_keys_once_a_peer_of_its_grown_cluster_calls(trio):
+    peer_urls = trio.peer_urls
+    trio.peer_urls = {"a": peer_urls["a"]}
+    a = await trio.start("a")
+    await write(a, "/order")
+    for name in "bc":
+        await a.change_members(MemberChange(ChangeKind.ADD, 0, (peer_urls[name],)))
+        trio.peer_urls = trio.peer_urls | {name: peer_urls[name]}
+        await (await trio.start(name, initial_cluster_state="existing")).wait_ready()
+    await write(a, "/grown")
+    await trio.running.aclose()
+
+    shutil.rmtree(trio.directory / "a")
+    trio.peer_urls = {"a": peer_urls["a"]}
+    a = await trio.start("a")
+    await write(a, "/second-history")
+    trio.peer_urls = peer_urls
+    b, _ = await trio.start("b"), await trio.start("c")
+    await until(lambda: "history mismatch" in a.running_member.member.rejection_reason)
+    assert not a.running_member.member.accepting()
+    await write(b, "/after")
+    assert (await b.get("/order", quorum=True)).value == "value"
+    assert a.running_member.replica.store.root.children.keys() == {b"second-history"}
