@@ -33,7 +33,7 @@ def _expiry_by_local_clock(time: LogTime) -> int:
     return time._clock.wall_ns()
 
 
-@replaces(LogTime, "_continued_ns")
+@replaces(LogTime, "estimate_ns")
 def _continues_from_own_estimate(time: LogTime) -> int:
     return time.now_ns()
 
@@ -72,6 +72,11 @@ def _sweeps_a_tick_late(original: Function, appender: Appender, *args: Any, **kw
 @replaces(LogTime, "lag_ns")
 def _forgets_lag(time: LogTime) -> int:
     return 0
+
+
+@replaces(LogTime, "adopt_estimate")
+def _trusts_own_clock(time: LogTime, estimate_ns: int) -> None:
+    """The voters' estimates are ignored."""
 
 
 def _starts_in_1970() -> list[Patch]:
@@ -141,6 +146,11 @@ MUTANTS: Final = (
         "restart forgets the lag", "A restart takes a step of the wall clocks from every TTL.",
         _forgets_lag,
         _after("a step forward", "a full restart", EARLY),
+    ),
+    define(
+        "downtime by one clock", "After a restart of all, the new leader trusts its own clock.",
+        _trusts_own_clock,
+        _after("weeks of drift", "a full restart with one fast clock", EARLY),
     ),
     define(
         "log time in 1970", "A cluster that starts in 1970 ignores TTLs.",

@@ -1,9 +1,10 @@
 """How early a key may expire after an outage, according to the manual.
 
 If no voter has received the last leader's time since its start, the new leader measures the
-downtime by its wall clock. Keys then expire early by as much as that clock is ahead of the clock
-of the leader before. After a restore, or if a snapshot has replaced the last stamp, only the median
-clock is known, and takes that place. Every other election must ignore the wall clocks.
+downtime by the earliest wall clock of its majority. Keys then expire early by as much as that clock
+is ahead of the clock of the leader before. After a restore, or if a snapshot has replaced the last
+stamp, only the median clock is known, and takes that place. Every other election must ignore
+the wall clocks.
 """
 
 from __future__ import annotations
@@ -61,10 +62,20 @@ class ClockAudit:
             if self._lacks_stamp[number]:
                 members = member.cluster.members
                 self.note_median([members[one] for one in core.membership.voters if one in members])
-            highest_ns = max(error_ns, self._start_errors_ns[number])
-            self._readings.append(_Reading(now_ns, highest_ns, ends_outage=True))
+            self._readings.append(_Reading(now_ns, self._outage_error_ns(member), ends_outage=True))
         self._known_terms[number] = core.term
         self._readings.append(_Reading(now_ns, error_ns, ends_outage=False))
+
+    def _outage_error_ns(self, leader: Member) -> int:
+        """Return the error of the earliest clock, if the fastest ones have elected this leader."""
+        members, voters = leader.cluster.members, leader.replica.core.membership.voters
+        errors_ns = {
+            number: max(members[number].clock.wall_offset_ns, start_ns)
+            for number, start_ns in self._start_errors_ns.items()
+            if number in voters or number == leader.number
+        }
+        own_ns = errors_ns.pop(leader.number)
+        return min([own_ns, *sorted(errors_ns.values(), reverse=True)[: majority(len(voters)) - 1]])
 
     def note_median(self, members: list[Member]) -> None:
         """A snapshot keeps only the median offset, so a clock is fast if it is ahead of that."""

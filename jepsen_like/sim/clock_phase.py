@@ -117,8 +117,10 @@ class ClockCheck:
             self._leader()
             leader.start()
         else:
+            fast = self._rng.choice(cluster.running()) if event.endswith("fast clock") else None
             for member in cluster.running():
                 member.kill()
+                member.clock.wall_offset_ns += STEP_NS if member is fast else 0
                 member.start()
         self._leader()
         return is_failover

@@ -169,7 +169,7 @@ class Cluster:
         if early_ns > self.clocks.excused_ns(from_ns, until_ns or self.world.now_ns):
             return False
         if early_ns > 0:
-            self.world.excuses.add(Excuse.CLOCK_AHEAD_IN_OUTAGE)
+            self.world.excuses.add(Excuse.CLOCKS_AHEAD_IN_OUTAGE)
         return True
 
     def check(self) -> None:

@@ -29,7 +29,7 @@ class Excuse(Enum):
     # This is "After a loss of data" in docs/guarantees.md.
     LOCK_AFTER_DATA_LOSS = "after a loss of data, tokens can repeat and holders can overlap"
     # These concern "TTLs and clocks" in docs/operations/failures.md.
-    CLOCK_AHEAD_IN_OUTAGE = "after an outage, a wall clock that is ahead expires keys early"
+    CLOCKS_AHEAD_IN_OUTAGE = "after an outage, a majority of fast wall clocks expires keys early"
     TOO_FEW_CLOCKS = "`expiration` follows the wall clocks only if most members run"
     # This is flannel's row in docs/guarantees.md.
     HOST_RECONNECTS_LATE = "flannel removes the route of a host whose lease stays lost"

@@ -58,6 +58,7 @@ class PreVoteReply(NamedTuple):
     commit: int
     commit_term: int
     context: int = 0
+    estimate: int = 0
 
 
 class Vote(NamedTuple):
@@ -83,6 +84,7 @@ class VoteReply(NamedTuple):
     commit: int
     commit_term: int
     context: int = 0
+    estimate: int = 0
 
 
 class Append(NamedTuple):
