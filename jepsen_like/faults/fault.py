@@ -132,7 +132,7 @@ ROWS: Final[dict[int, tuple[str, str]]] = {
     19: ("two snapshots in quick succession", "simulator"),
     20: ("membership changes", "simulator"),
     21: ("connections from removed members and other clusters", "simulator"),
-    22: ("all settings of PreVote and CheckQuorum", "simulator, scenarios"),
+    22: ("with and without CheckQuorum", "simulator, scenarios"),
     23: ("clock skew", "simulator"),
     24: ("slow, idle and very many watchers", "simulator, workload `watch`"),
     25: ("a request sent again after a timeout", "all workloads: values are unique"),

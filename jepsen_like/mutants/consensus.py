@@ -202,7 +202,7 @@ def _late_vote_among_pre_votes(core: RaftCore, voter: int) -> None:
 @replaces(election, "suspect_leader")
 def _one_refusal_suffices(core: RaftCore) -> None:
     if election.may_campaign(core):
-        election._start_election(core, forced=True)
+        election.start_election(core, forced=True)
 
 
 @wraps(RaftCore, "step")
@@ -267,10 +267,9 @@ MUTANTS: Final = (
         "two votes", "A member votes twice in one term.",
         _vote_twice,
         SimRuns(
-            ROUGH._replace(pre_vote=False, tick_ms=29, clients=2, safety_ms=1000),
+            ROUGH._replace(tick_ms=29, clients=2, safety_ms=1000),
             "both lead term|two leaders in one term",
-            # On slow links, two members often campaign before either hears from the other.
-            script=(at(0, "delay", members=[1, 2, 3], ms=100, jitter_ms=0),),
+            script=(at(50, "start election", members=[1, 2]),),
         ),
     ),
     define(
@@ -314,8 +313,8 @@ MUTANTS: Final = (
         _known_term_vote_before_sync,
         SimRuns(
             ROUGH._replace(
-                members=5, pre_vote=False, tick_ms=29, election_ticks=4, fault_every_ms=150,
-                faults=("kill leader", "isolate leader"),
+                members=5, tick_ms=29, election_ticks=4, fault_every_ms=150,
+                faults=("kill leader", "isolate leader", "start election"),
             ),
             "promises what it has not saved: VoteReply",
         ),
@@ -389,7 +388,7 @@ MUTANTS: Final = (
     define(
         "lower-term pre-vote ignored", "A pre-vote of a lower term gets no response.",
         _lower_term_pre_vote_ignored,
-        OneTest(DEADLOCK, "there is no leader", (True, True)),
+        OneTest(DEADLOCK, "there is no leader", (True,)),
         OneTest(f"{REGRESSIONS}::test_pre_vote_from_a_lower_term_gets_a_rejection", "sent"),
         origin="pre-vote from a lower term ignored",
     ),
@@ -399,7 +398,7 @@ MUTANTS: Final = (
         "rejoins.",
         _lower_term_append_ignored,
         SimRuns(
-            CALM._replace(pre_vote=False),
+            CALM,
             "did not agree|acknowledge no write",
             script=situations.FOLLOWER_RUNS_AHEAD,
         ),
@@ -409,7 +408,7 @@ MUTANTS: Final = (
         "refusal shows no term",
         "A rejected pre-vote does not report the voter's term to the candidate.",
         _rejection_shows_no_term,
-        OneTest(DEADLOCK, "there is no leader", (True, True)),
+        OneTest(DEADLOCK, "there is no leader", (True,)),
         scenario("prevote_from_a_lower_term", "expect 1 term 3"),
         origin="long-log/low-term against short-log/high-term deadlock",
     ),

@@ -73,5 +73,8 @@ REMOVED_BEFORE_A_POWER_CUT: Final = (
 )
 """Of two members one is removed; then the other one's machine stops."""
 
-FOLLOWER_RUNS_AHEAD: Final = (cut(1_500, [3], [1, 2]),)
+FOLLOWER_RUNS_AHEAD: Final = (
+    cut(2_500, [3], [1, 2]),
+    *(at(ms, "start election", members=[3]) for ms in range(3_000, 5_000, 200)),
+)
 """Member 3, if it does not lead, campaigns alone for many terms."""

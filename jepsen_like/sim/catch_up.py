@@ -14,7 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.sim.excuses import Skip
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
 
@@ -55,9 +54,6 @@ class CatchUp:
         """Check one observer, or else a follower that the cluster can spare. Raises Violation."""
         cluster, world = self._cluster, self._world
         candidates: list[Source] = [*cluster.observers.values()] or [*self._followers()]
-        if not candidates:
-            world.excuses.add(Skip.CATCH_UP_WITHOUT_PRE_VOTE)
-            return
         cluster.config = cluster.config._replace(disk_bytes_per_s=0)
         laggard = self._rng.choice(candidates)
         laggard.kill()
@@ -73,17 +69,13 @@ class CatchUp:
         cluster.check_converged()
 
     def _followers(self) -> list[Member]:
-        """The voting followers that have PreVote.
-
-        Heartbeats wait behind entries on a slow link, and an election would rightly begin another
-        transfer.
-        """
+        """The voting followers."""
         leader = self._cluster.leader()
         if leader is None:
             raise Violation("the cluster has lost its leader before the catch-up phase")
         voters = leader.replica.core.membership.voters
         running = [member for member in self._cluster.running() if member.number in voters]
-        return [one for one in running if one is not leader and one.replica.core.settings.pre_vote]
+        return [one for one in running if one is not leader]
 
     def _write_steadily(self) -> None:
         """Write at a fixed rate, without waiting for the outcomes.

@@ -188,7 +188,6 @@ class Cluster:
         """
         self.frozen = True
         self.healed = members
-        self._end_mixed_pre_vote()
         self._remove_quota()
         network = self.network
         network.heal()
@@ -224,20 +223,6 @@ class Cluster:
         self.config = self.config._replace(v2_quota_bytes=0)
         for member in self.running():
             member.replica.settings = member.replica.settings._replace(quota_bytes=0)
-
-    def _end_mixed_pre_vote(self) -> None:
-        """Enable pre-vote on all members if only some have it; servers always have it.
-
-        Such a mix is safe, but not live. A member without pre-vote and with a stale log keeps
-        restarting the timer of a member with pre-vote, whose slow disk has made that timer longer.
-        """
-        settings = self.config.settings
-        if len({pre_vote for pre_vote, _ in settings}) > 1:
-            uniform = tuple((True, check_quorum) for _, check_quorum in settings)
-            self.config = self.config._replace(settings=uniform)
-            for member in self.running():
-                core = member.replica.core
-                core.settings = core.settings._replace(pre_vote=True)
 
     def converged(self) -> bool:
         """Whether all healed members have applied the whole log, under one leader."""

@@ -42,7 +42,6 @@ class Skip(Enum):
     """A phase that a run has drawn, but cannot have; the value is the reason."""
 
     ALL_MEMBERS_REMOVED = "no cluster is left for the liveness check or any later phase"
-    CATCH_UP_WITHOUT_PRE_VOTE = "there is no observer, and a slow follower would start elections"
     SECOND_EXPIRATION_CHECK = "the key has expired before the clocks have settled again"
     FULL_DISK_AT_SOURCE = "no observer follows a member that the majority can spare"
 

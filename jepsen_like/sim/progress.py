@@ -141,7 +141,7 @@ class ProgressCheck:
         cluster = self._cluster
         cluster.config = cluster.config._replace(
             election_ticks=DEFAULTS.election_ticks, request_timeout_ms=DEFAULTS.request_timeout_ms,
-            settings=((True, True),), disk_bytes_per_s=0, max_append_bytes=APPEND_BYTES,
+            mixed_check_quorum=(True,), disk_bytes_per_s=0, max_append_bytes=APPEND_BYTES,
             max_inflight_bytes=INFLIGHT_BYTES, max_uncommitted_bytes=UNCOMMITTED_BYTES,
         )  # fmt: skip
         members = cluster.running()

@@ -11,12 +11,15 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.ttls import MAX_DRIFT_PPM
-from jepsen_like.sim.config import TRANSFER
+from jepsen_like.sim.config import ELECTION, TRANSFER
 from jepsen_like.sim.disk import MODES
+from kvraft.core.raft import election
+from kvraft.core.raft.core import Role
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.faults.chooser import FaultChooser
+    from jepsen_like.sim.member import Member
 
 HOUR_S = 3600
 
@@ -73,6 +76,19 @@ def transfer(cluster: Cluster, *, member: int) -> None:
         leader.deliver(leader.incarnation, partial(leader.replica.transfer_leadership, member))
 
 
+def start_election(cluster: Cluster, *, members: list[int]) -> None:
+    """Start elections as if these members had just won pre-votes, which promise nothing."""
+
+    def start(member: Member) -> None:
+        core = member.replica.core
+        if core.role is not Role.LEADER and election.may_campaign(core):
+            election.start_election(core, forced=False)
+
+    for member in cluster.running():
+        if member.number in members:
+            member.deliver(member.incarnation, partial(start, member))
+
+
 def pause(cluster: Cluster, *, member: int) -> None:
     """Pause the process (SIGSTOP); incoming data waits in its sockets."""
     victim = cluster.members.get(member)
@@ -114,6 +130,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "cut power during I/O": end_at_call,
     "crash in recovery": crash_in_recovery,
     TRANSFER: transfer,
+    ELECTION: start_election,
     "pause": pause,
     "heal pause": resume,
     "suspend": suspend,
@@ -220,6 +237,10 @@ def _draw_transfer(chooser: FaultChooser) -> None:
         chooser.later(rng.choice((2, 50)), "kill", member=leader.number, ms=chooser.down_ms())
 
 
+def _draw_elections(chooser: FaultChooser) -> None:
+    chooser.act(ELECTION, members=[one for one in chooser.numbers() if chooser.rng.random() < 0.5])
+
+
 def _draw_pause(chooser: FaultChooser) -> None:
     """Pause for between less than an election timeout and 30 s; short pauses are more likely."""
     member = chooser.leader_or_any()
@@ -283,6 +304,7 @@ DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "cut power to majority": _draw_power_majority,
     "cut power to all": _draw_power_everywhere,
     TRANSFER: _draw_transfer,
+    ELECTION: _draw_elections,
     "pause": _draw_pause,
     "suspend": _draw_suspend,
     "suspend majority": _draw_suspend_majority,

@@ -7,6 +7,7 @@ import random
 import pytest
 
 from kvraft.core.raft.core import RaftCore, Role
+from kvraft.core.raft.election import start_election
 from kvraft.core.raft.entry import Entry, HardState
 from kvraft.core.raft.errors import NotLeader, UncommittedFull
 from kvraft.core.raft.message import (
@@ -87,8 +88,8 @@ def test_a_vote_is_sent_only_when_it_is_durable(core: RaftCore) -> None:
 
 
 def test_a_candidate_counts_its_own_vote_only_when_it_is_durable() -> None:
-    core = member(settings=RaftSettings(1, pre_vote=False))
-    core.campaign()
+    core = member()
+    start_election(core, forced=False)
     persist = core.ready().persist
     assert persist is not None
     core.step(VoteReply(1, 2, 2, True, 0, 0))
@@ -98,8 +99,8 @@ def test_a_candidate_counts_its_own_vote_only_when_it_is_durable() -> None:
 
 
 def test_a_candidate_follows_a_leader_of_its_term() -> None:
-    core = member(settings=RaftSettings(1, pre_vote=False))
-    core.campaign()
+    core = member()
+    start_election(core, forced=False)
     flush(core)
     core.step(Heartbeat(1, 3, 2, 1, 0, 9))
     assert core.role is Role.FOLLOWER
@@ -107,8 +108,8 @@ def test_a_candidate_follows_a_leader_of_its_term() -> None:
 
 
 def test_a_majority_of_rejections_ends_a_candidacy() -> None:
-    core = member(settings=RaftSettings(1, pre_vote=False))
-    core.campaign()
+    core = member()
+    start_election(core, forced=False)
     flush(core)
     core.step(VoteReply(1, 2, 2, False, 0, 0))
     assert core.role.name == "CANDIDATE"

@@ -48,14 +48,13 @@ class Chaos:
             election_ticks=rng.choice((3, 10)),
             max_append_bytes=rng.choice((100, 1 << 20)),
             max_inflight_appends=rng.choice((1, 3, 512)),
-            pre_vote=rng.random() < 0.7,
             check_quorum=rng.random() < 0.7,
             initial_term=1,
         )
         self.cluster = Cluster(range(1, size + 1), settings=settings, seed=seed)
         if rng.random() < 0.2:  # mixed settings
             for host in self.cluster.hosts.values():
-                host.settings = host.settings._replace(pre_vote=rng.random() < 0.5)
+                host.settings = host.settings._replace(check_quorum=rng.random() < 0.5)
                 host.start()
         self.changes = rng.random() < 0.6
         self.wipes = rng.random() < 0.5
@@ -130,10 +129,6 @@ class Chaos:
         """Heal everything: the cluster has to work again, unless its last member was removed."""
         cluster = self.cluster
         cluster.heal()
-        # A mix is safe, but may fail to elect a leader; see `RaftSettings.pre_vote`.
-        if len({host.settings.pre_vote for host in cluster.hosts.values()}) > 1:
-            for host in cluster.hosts.values():
-                host.settings = host.core.settings = host.settings._replace(pre_vote=True)
         for host in cluster.hosts.values():
             host.slow = False
             if host.up:
@@ -542,7 +537,6 @@ class Explorer(Chaos):
             1,
             election_ticks=3,
             max_append_bytes=rng.choice((1, 1 << 20)),
-            pre_vote=rng.random() < 0.8,
             check_quorum=rng.random() < 0.5,
             initial_term=1,
         )

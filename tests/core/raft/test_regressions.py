@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvraft.core.raft.core import RaftCore, Role
+from kvraft.core.raft.election import start_election
 from kvraft.core.raft.entry import (
     ConfChange,
     ConfChangeKind,
@@ -130,8 +131,8 @@ def test_removed_member_with_longer_log_does_not_block_election() -> None:
 
 
 def test_old_term_entries_are_not_counted_as_committed() -> None:
-    core = member(terms=(1,), settings=RaftSettings(1, pre_vote=False))
-    core.campaign()
+    core = member(terms=(1,))
+    start_election(core, forced=False)
     flush(core)
     core.step(VoteReply(1, 2, 2, True, 0, 0))
     flush(core)
@@ -222,10 +223,9 @@ def test_lower_term_append_gets_a_reply_that_deposes_its_sender(
     assert (leader.role, leader.term) == (Role.FOLLOWER, 5)
 
 
-@pytest.mark.parametrize("pre_vote", [False, True])
 @pytest.mark.parametrize("check_quorum", [False, True])
-def test_longer_log_wins_against_a_higher_term(pre_vote: bool, check_quorum: bool) -> None:
-    settings = RaftSettings(1, pre_vote=pre_vote, check_quorum=check_quorum)
+def test_longer_log_wins_against_a_higher_term(check_quorum: bool) -> None:
+    settings = RaftSettings(1, check_quorum=check_quorum)
     cluster = Cluster((1, 2), settings=settings, logs={1: [2, 2, 2], 2: []})
     cluster.hosts[2].disk.hard_state = HardState(9, 2, 1)
     cluster.hosts[2].start()

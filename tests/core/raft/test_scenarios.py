@@ -4,6 +4,7 @@ Commands (members are numbers, `#` starts a comment):
   cluster 1 2 3 [+4] [name=value]     voters, learners with +; RaftSettings; must be first
   log 1 2 2 3                         terms of member 1's entries from index 2 on; before use
   campaign, crash, restart M          hold M / sync M: its disk waits / catches up
+  elect M                             it starts an election, as if it had won a pre-vote
   tick N [M...]                       time passes, for all or for these only
   isolate M... / cut A B / heal       cut: from A to B only
   drop KIND                           messages of this kind are lost until healed
@@ -27,6 +28,7 @@ from typing import Any, Final
 
 import pytest
 
+from kvraft.core.raft.election import start_election
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind
 from kvraft.core.raft.errors import ProposalRefused
 from kvraft.core.raft.settings import RaftSettings
@@ -80,6 +82,9 @@ class Runner:
 
     def do_campaign(self, member: str) -> None:
         self.cluster.core(int(member)).campaign()
+
+    def do_elect(self, member: str) -> None:
+        start_election(self.cluster.core(int(member)), forced=False)
 
     def do_crash(self, *members: str) -> None:
         for member in members:

@@ -106,20 +106,12 @@ def test_rival_that_never_wins_delays_a_campaign_only_for_a_limited_time():
     assert 4 + ticks_to_campaign(slow_voter(4), each_tick=pre_vote(3)) == 3 * (10 + 4)
 
 
-@pytest.mark.parametrize(
-    ("has_pre_vote", "message", "wait"),
-    [
-        (True, vote(2, 0), 10),
-        (False, vote(2, 0), 4),
-        (False, vote(2), 10),
-        (False, newer_term(2), 10),
-    ],
-)
-def test_newer_term_restarts_the_timer_except_for_an_unpolled_loser(has_pre_vote, message, wait):
-    core = member(settings=RaftSettings(1, pre_vote=has_pre_vote), rng=FixedTimeouts(1, 1))
+@pytest.mark.parametrize("message", [vote(2, 0), vote(2), newer_term(2)])
+def test_newer_term_restarts_the_timer(message):
+    core = member(rng=FixedTimeouts(1, 1))
     tick(core, 6)
     core.step(message)
-    assert ticks_to_campaign(core) == wait
+    assert ticks_to_campaign(core) == 10
 
 
 def test_learner_reports_that_it_has_lost_a_suspected_leader():

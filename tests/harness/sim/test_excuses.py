@@ -16,14 +16,14 @@ SHORT = QUIET._replace(safety_ms=1500, clients=1)
 
 
 def test_summary_counts_a_skipped_phase(capsys):
-    result = Run(1, SHORT._replace(catch_up=True, pre_vote=False), ()).execute()
+    result = Run(1, SHORT._replace(members=1, observers=1, replacements=1), ()).execute()
     total = Total()
     total.add(result)
     total.add(result)
     total.print_summary()
     summary = " ".join(capsys.readouterr().out.split())
     assert "runs with an excuse: none" in summary
-    assert f"catch up without pre vote 2 {Skip.CATCH_UP_WITHOUT_PRE_VOTE.value}" in summary
+    assert f"full disk at source 2 {Skip.FULL_DISK_AT_SOURCE.value}" in summary
 
 
 @pytest.mark.ci

@@ -282,12 +282,8 @@ def test_partitioned_follower_catches_up_after_two_quick_snapshots() -> None:
     end(run)
 
 
-@pytest.mark.parametrize("settings", [(True, False), (False, False)])
-def test_a_member_unaware_of_its_removal_causes_no_election(
-    settings: tuple[bool, bool],
-) -> None:
-    pre_vote, check_quorum = settings
-    run, leader = started(QUIET._replace(pre_vote=pre_vote, check_quorum=check_quorum))
+def test_a_member_unaware_of_its_removal_causes_no_election() -> None:
+    run, leader = started(QUIET._replace(check_quorum=False))
     gone = followers(run, leader)[0]
     cut = isolation(run, gone)
     act(run, "long partition", **cut)
@@ -339,12 +335,9 @@ def test_clocks_drift_and_jump_differently() -> None:
 
 
 def test_each_member_gets_its_own_raft_settings_from_the_config() -> None:
-    run, _ = started(QUIET._replace(settings=((True, False), (False, True), (False, False))))
-    found = [
-        (member.replica.core.settings.pre_vote, member.replica.core.settings.check_quorum)
-        for member in run.cluster.running()
-    ]
-    assert found == [(True, False), (False, True), (False, False)]
+    run, _ = started(QUIET._replace(mixed_check_quorum=(False, True)))
+    found = [member.replica.core.settings.check_quorum for member in run.cluster.running()]
+    assert found == [False, True, False]
     end(run)
 
 

@@ -34,26 +34,6 @@ def test_returning_member_does_not_disrupt_the_leader() -> None:
     end(run)
 
 
-def test_returning_member_forces_an_election_without_pre_vote() -> None:
-    run, leader = started(QUIET._replace(pre_vote=False, check_quorum=False))
-    term = leader.replica.core.term
-    absence(run, followers(run, leader)[0], 30)
-    new = run.cluster.leader()
-    assert new is not None
-    assert new.replica.core.term > term
-    end(run)
-
-
-@pytest.mark.parametrize(("pre_votes", "healed"), [((True, False), True), ((False, False), False)])
-def test_healing_enables_pre_vote_only_in_a_mixed_cluster(pre_votes, healed) -> None:
-    run, _ = started(QUIET._replace(settings=tuple((each, True) for each in pre_votes)))
-    members = run.cluster.running()
-    members[1].kill()
-    run.cluster.heal(members)
-    advance(run, 0.1)
-    assert [member.replica.core.settings.pre_vote for member in members] == [healed] * 3
-
-
 @pytest.mark.parametrize("queue", ["wal_queue", "snapshot_queue"])
 def test_a_slow_disk_is_healed_only_after_its_current_job(queue) -> None:
     run, leader = started()

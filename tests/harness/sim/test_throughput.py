@@ -56,7 +56,7 @@ def test_write_takes_time_on_a_limited_disk():
 
 
 def test_slow_snapshot_transfer_does_not_block_heartbeats():
-    run, leader = started(IDLE._replace(pre_vote=False), seconds=3)
+    run, leader = started(IDLE, seconds=3)
     follower, term = followers(run, leader)[0], leader.replica.core.term
     follower.kill()
     advance(run, 1)
@@ -66,9 +66,11 @@ def test_slow_snapshot_transfer_does_not_block_heartbeats():
         advance(run, 0.1)
     advance(run, 31)  # until the old log segments are purged
     run.cluster.network.throttled[follower.number] = VALUE_BYTES
+    roles = set()
+    run.world.inspect = lambda: follower.up and roles.add(follower.replica.core.role.name)
     assert catch_up_duration_s(run, follower, leader) > 4
     assert run.world.faults["snapshot sent"]
-    assert follower.replica.core.term == term
+    assert (roles, follower.replica.core.term) == ({"FOLLOWER"}, term)
 
 
 def test_observer_keeps_its_source_during_a_slow_snapshot_transfer():
