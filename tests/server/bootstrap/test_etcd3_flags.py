@@ -409,36 +409,21 @@ def test_only_an_explicit_setting_disables_v2_and_only_beside_v3(config):
         assert parsed(*words.split(), environ={"ETCD_ENABLE_V2": ""}).enable_v2 is not False
 
 
-def test_trusted_ca_implies_client_cert_auth_only_with_etcd_3_settings(config):
+def test_a_trusted_ca_requires_certificates(config):
     words = "--cert-file=/c --trusted-ca-file=/ca --peer-cert-file=/c --peer-trusted-ca-file=/ca"
     text = """client-transport-security: &tls {cert-file: /c, trusted-ca-file: /ca}
 peer-transport-security: {<<: *tls, cert-file: /p}"""
-    for more in (config(text), "--logger=zap", "--experimental-initial-corrupt-check", "--debug"):
-        found = parsed(*words.split(), more, environ={"ETCD_METRICS": "basic"})
-        is_open = more == "--debug"
-        assert found.client_tls.client_cert_auth == found.peer_tls.client_cert_auth != is_open
-        said = [line for line in shown(found) if "client-cert-auth to" in line]
-        assert ["without a certificate" in line for line in said] == [is_open] * 2
-    for more, environ in [(["--enable-v3"], {}), ([], {"ETCD_ENABLE_V3": "true"})]:
-        found = parsed(*words.split(), *more, environ=environ)
+    for more in (config(text), "--logger=zap", "--enable-v3", "--debug"):
+        found = parsed(*words.split(), more)
         assert found.client_tls.client_cert_auth is found.peer_tls.client_cert_auth is True
     assert not parsed(config(text), "--enable-v3").v3.trusts_common_name
 
 
-@pytest.mark.parametrize(
-    ("more", "said"),
-    [
-        ("", "admits clients without a certificate"),
-        ("--log-level=warn", "requires a certificate from clients"),
-        ("--quota-backend-bytes=1000000 --client-cert-auth=false", "requires a certificate"),
-        ("--client-cert-auth=false", ""),
-        ("--client-cert-auth --enable-v3", ""),
-    ],
-)
-def test_the_meaning_of_a_trusted_ca_alone_is_always_logged(more, said):
-    found = parsed("--cert-file=/c", "--trusted-ca-file=/ca", *more.split())
-    lines = [line for line in shown(found) if "add --client-cert-auth" in line]
-    assert [said in line for line in lines] == ([True] if said else [])
+@pytest.mark.parametrize(("more", "is_required"), [("--debug", False), ("--log-level=warn", True)])
+def test_an_explicit_false_applies_unless_other_settings_are_those_of_etcd_3(more, is_required):
+    found = parsed("--cert-file=/c", "--trusted-ca-file=/ca", "--client-cert-auth=false", more)
+    assert found.client_tls.client_cert_auth is is_required
+    assert any("despite --client-cert-auth=false" in line for line in shown(found)) is is_required
 
 
 def test_cipher_suites_must_fit_the_key(tmp_path):

@@ -226,7 +226,7 @@ def test_tls_proxy_discovery_and_logging_flags_are_parsed():
             *("--corrupt-check-interval", "9", "--enable-pprof"),
         ]
     )
-    assert found.client_tls == TlsFiles("/c", "/k", False, "/t")
+    assert found.client_tls == TlsFiles("/c", "/k", True, "/t")
     assert found.peer_tls == TlsFiles("/pc", "/pk", True, "")
     assert (found.proxy, found.proxy_failure_wait_ms) == ("readonly", 1)
     assert (found.proxy_refresh_interval_ms, found.proxy_dial_timeout_ms) == (2, 3)

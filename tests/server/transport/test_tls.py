@@ -285,8 +285,8 @@ def test_a_ca_file_replaces_the_system_roots(authority, tmp_path, monkeypatch, p
     public = Authority(tmp_path, "public")
     monkeypatch.setenv("SSL_CERT_FILE", str(public.file))
     files, stranger = authority.issue("own"), authority.context(public.issue("stranger"))
-    without_ca_file = load(files._replace(trusted_ca_file=""), peer=peer)
-    assert not handshake(without_ca_file.server_context(), stranger).rejection
+    without_ca_file = load(files._replace(trusted_ca_file="", client_cert_auth=False), peer=peer)
+    assert not handshake(public.server_context(), without_ca_file.client_context()).rejection
     tls = load(files, peer=peer)
     assert handshake(tls.server_context(), stranger).rejection == "CERTIFICATE_VERIFY_FAILED"
     with pytest.raises(ssl.SSLCertVerificationError):
@@ -298,11 +298,10 @@ def test_a_ca_without_client_cert_auth_requires_no_certificate(authority: Author
     assert not handshake(server, authority.context()).rejection
 
 
-def test_client_cert_auth_without_a_ca_uses_the_system_roots(authority: Authority) -> None:
+def test_client_cert_auth_without_a_ca_fails(authority: Authority) -> None:
     files = authority.issue("server")._replace(trusted_ca_file="")
-    server = load(files).server_context()
-    assert handshake(server, authority.context()).rejection == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
-    assert handshake(server, authority.context(files)).rejection == "CERTIFICATE_VERIFY_FAILED"
+    with pytest.raises(TlsError, match="--client-cert-auth requires --trusted-ca-file"):
+        load(files)
 
 
 @pytest.mark.parametrize(

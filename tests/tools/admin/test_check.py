@@ -299,22 +299,24 @@ def test_shared_ca_for_clients_and_peers_is_a_warning(place):
 
 
 @pytest.mark.ci
-def test_weak_peer_certificate_checks_are_a_warning(place):
+def test_weak_or_implied_checks_of_peer_certificates_are_reported(place):
     clients = Authority(place.directory, "clients")
     members = Authority(place.directory, "members")
     words = _secure(place, clients, members)
-    found = _examine(place, *words)
+    _only_finding(WARNING, _examine(place, *words), "Peers need a certificate, because")
+    found = _examine(place, *words, "--peer-client-cert-auth=false")
     assert "set --peer-client-cert-auth" in _only_finding(
         WARNING, found, "does not require a certificate"
     )
     found = _examine(place, *words, "--peer-client-cert-auth", "--peer-trusted-ca-file", "")
-    _only_finding(WARNING, found, "any CA that this system trusts")
+    _only_finding(ERROR, found, "--peer-client-cert-auth requires --peer-trusted-ca-file")
 
 
 @pytest.mark.ci
 def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
     members = Authority(place.directory, "members")
     words = [*_secure(place, Authority(place.directory, "clients"), members), "--proxy", "observe"]
+    words.append("--peer-client-cert-auth=false")
     _only_finding(WARNING, _examine(place, *words), "copy all keys")
     Certificates(parsed(*words))
     assert "copy all keys" in caplog.text, "also at the start"
