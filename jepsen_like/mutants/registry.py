@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.mutants import (
+    accidents,
     auth,
     catch_up,
     clocks,
@@ -41,6 +42,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *leases.MUTANTS,
     *layers.MUTANTS,
     *auth.MUTANTS,
+    *accidents.MUTANTS,
 )
 
 

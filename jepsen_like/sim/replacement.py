@@ -6,14 +6,16 @@ healthy with the current history.
 
 A replacement is a new bootstrap with the same flags, `--force-new-cluster` on an old state of a
 member, or the restore of a backup. The new log is shorter than the old one, as long, or longer, and
-may be compacted. A member of the old history may stay up, without a quorum.
+may be compacted. A member of the old history may stay up, without a quorum. After a restore with
+the defaults, the watches of the old history must fail.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
@@ -26,6 +28,7 @@ from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage import Identity, Storage
 from kvraft.core.storage.backups import BackupInfo
+from kvraft.core.store.errors import StoreError
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
@@ -74,6 +77,7 @@ class Replacements:
         self._members = cluster.running()  # of the present history
         self._cluster_id = CLUSTER_ID
         self._writes = 0
+        self._watched: Store | None = None  # as clients last saw it before a default restore
 
     def run(self) -> None:
         self._begin()
@@ -123,6 +127,7 @@ class Replacements:
         cluster.marks = MarkAudit()
         for member in self._members:
             member.start()
+        self._resume_watches()
         missing = old_index + rng.choice(LENGTH_DIFFERENCES) - self._leader().replica.applied_index
         self._write(missing if missing <= MAX_WRITES else 0)  # the next log can be as long
         if rng.random() < 0.3:
@@ -132,6 +137,20 @@ class Replacements:
         if leftover is not None:
             leftover.kill()
         cluster.network.heal()
+
+    def _resume_watches(self) -> None:
+        """A watch from before a restore must fail, since it would miss what the restore undid."""
+        old, self._watched = self._watched, None
+        if old is None:
+            return
+        self._world.fault("watches resumed after a restore")
+        for store in (member.replica.store for member in self._members):
+            with suppress(StoreError):
+                store.unwatch(store.watch(b"/", True, True, old.index + 1))
+                raise Violation(f"a v2 watch resumes after a restore, at index {old.index + 1}")
+            if old.v3 is not None and store.v3 is not None:
+                if store.v3.keyspace.compacted <= old.v3.keyspace.revision + 1:
+                    raise Violation("a v3 watch resumes after a restore")
 
     def _stop_members(self) -> Member | None:
         """Kill the members. Returns the one that is only cut off from the others, if any."""
@@ -220,8 +239,16 @@ class Replacements:
         store = Store.restore(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES))
         info = BackupInfo(self._cluster_id, 0, meta, None, None, "")
         backup = new_cluster.backup_of(store, info, lambda _: None)
+        # Without the default, observers must notice a history whose indices they have seen.
+        is_default = self._rng.random() < 0.5
+        if is_default:
+            backup = new_cluster.bump_revision(backup, new_cluster.REVISION_BUMP)
 
         def replace(initial_members: list[Member]) -> list[Member]:
+            if is_default:
+                self._watched = max(
+                    (one.replica.store for one in self._members), key=attrgetter("index")
+                )
             self._cluster_id += 1
             for member in initial_members:
                 restored = NewCluster(Identity(member.number, self._cluster_id), infos)

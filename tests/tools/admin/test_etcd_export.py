@@ -174,7 +174,7 @@ def test_the_v2_data_is_outdated_once_etcd_has_used_the_file(run, tmp_path, buck
     assert "v2 keys, v2 users and application state are outdated" in done.err
     restored = store_of(tmp_path / "new")
     assert not restored.root.children
-    assert restored.v3.keyspace.revision == store.v3.keyspace.revision
+    assert restored.v3.keyspace.revision == store.v3.keyspace.revision + 10**9
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,7 @@ def test_snapshot_gives_all_members_the_same_state(run, tmp_path, large):
     results = set()
     for member, url in URLS.items():
         words = "--name", member, "--initial-cluster", THREE, "--initial-advertise-peer-urls", url
-        done = run("restore", source, "--data-dir", tmp_path / member, *words)
+        done = run("restore", source, "--data-dir", tmp_path / member, *words, "--bump-revision=0")
         assert re.search(summary, done.out)
         assert "--enable-v3" in done.err
         assert "no checksum" not in done.err

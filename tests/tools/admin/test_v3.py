@@ -41,7 +41,7 @@ def saved(tmp_path_factory):
 @pytest.mark.ci
 def test_a_restore_keeps_everything_but_the_tokens(saved, tmp_path):
     file, checksum = saved
-    run("restore", file, "--data-dir", tmp_path / "a")
+    run("restore", file, "--data-dir", tmp_path / "a", "--bump-revision=0")
     for path in (file, tmp_path / "a"):
         summary = " ".join(run("verify", path).split())
         assert f"v3 keys 1, revision 5 v3 leases 1 v3 hash {checksum}, compacted at 3" in summary
@@ -76,7 +76,7 @@ async def test_backup_includes_users_only_for_root_while_auth_is_disabled(tmp_pa
 
 @pytest.mark.ci
 def test_revision_bump_compacts_history_and_changes_the_cluster_id(saved, tmp_path):
-    run("restore", saved[0], "--data-dir", tmp_path / "a")
+    run("restore", saved[0], "--data-dir", tmp_path / "a", "--bump-revision=0")
     run("restore", saved[0], "--data-dir", tmp_path / "b", *BUMP[:2])
     plain, bumped = (store_of(tmp_path / name).v3 for name in "ab")
     everything = mvcc.RangeRequest(b"\0", b"\0")
@@ -89,7 +89,7 @@ def test_revision_bump_compacts_history_and_changes_the_cluster_id(saved, tmp_pa
     assert a.cluster_id != b.cluster_id
 
 
-@pytest.mark.parametrize("words", [BUMP[2:], ("--bump-revision=-1", BUMP[2])])
+@pytest.mark.parametrize("words", [("--bump-revision=0", BUMP[2]), ("--bump-revision=-1", BUMP[2])])
 def test_invalid_bumps_are_usage_errors(tmp_path, words):
     with pytest.raises(SystemExit, match="2"):
         run("restore", tmp_path / "backup", "--data-dir", tmp_path / "a", *words)
