@@ -7,7 +7,7 @@ import os
 import sys
 from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import Storage
@@ -17,6 +17,9 @@ from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import last_index, latest_members
 from kvraft.tools.admin import member_files
 from kvraft.tools.admin.cli import fail, new_parser, print_error, print_line, run_reporting_errors
+
+if TYPE_CHECKING:
+    from kvraft.core.store.store import Store
 
 _HELP: Final = """\
 Make a stopped member the only member of its cluster, after the quorum is permanently lost. Keys and
@@ -64,6 +67,7 @@ def _force(settings: server_settings.ServerSettings) -> int:
     # The other commands do not need the server's network code.
     from kvraft.server.bootstrap import force_new_cluster as forcing
     from kvraft.server.bootstrap.initial_state import load_data
+    from kvraft.server.runtime.backup import open_directory
     from kvraft.server.transport.tls import Tls
 
     files, paths = (
@@ -101,5 +105,20 @@ def _force(settings: server_settings.ServerSettings) -> int:
     member, cluster = (format_id(number) for number in recovered.identity)
     own_urls = latest_members(forced, store)[0].peer_urls
     print_line(f"member {member} ({','.join(own_urls)}) is the only member of cluster {cluster}")
+    del store  # the next line loads another copy
+    print_line(_describe_auth(open_directory(files, paths.data, paths.wal).replica.store))
     print_line(f"kept the log up to raft index {last_index(recovered)}; now start the member")
     return 0
+
+
+def _describe_auth(store: Store) -> str:
+    """The survivor may have missed the entries that enabled auth."""
+    is_enabled = {"v2": store.is_auth_enabled()}
+    if store.v3 is not None:
+        is_enabled["v3"] = store.v3.auth.is_enabled
+    text = ", ".join(
+        f"{api} auth is {'enabled' if is_on else 'disabled'}" for api, is_on in is_enabled.items()
+    )
+    if all(is_enabled.values()):
+        return text
+    return f"{text}; if the cluster had auth, run `kvraftctl auth setup` before clients connect"

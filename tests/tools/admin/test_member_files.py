@@ -295,6 +295,7 @@ def test_force_new_cluster_removes_the_other_members_once(restore, run, member, 
         result = run(*force)
         assert (result.code, result.out.count("removed member")) == (0, removed)
         assert f"({URLS['b']}) is the only member" in result.out
+        assert "v2 auth is disabled; if the cluster had auth, run" in result.out
         assert (r" a\x1bc " in result.out) is bool(removed)
     assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
 
