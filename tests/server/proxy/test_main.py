@@ -78,6 +78,27 @@ async def test_another_cluster_at_a_members_address_is_no_endpoint(tmp_path, mon
             assert {*saved(tmp_path)} == {a.url, b.url, c.url}
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_new_connection_reaches_only_the_proxys_own_cluster(tmp_path, is_restored):
+    async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
+        members = {one.url: one for one in (a, b, c)}
+        for one in members.values():
+            one.lister, one.cluster_id = lists("1", a, b, c), "1"
+        async with proxying(tmp_path, a, b, c) as (proxy, connect):
+            first = members[proxy._director.available()[0]]
+            for one in members.values() if is_restored else [first]:
+                one.lister, one.cluster_id = lists("f", a, b, c), "f"
+            response = await (await connect()).request("PUT", "/v2/keys/order")
+            assert response.status == 200
+            assert sum(len(one.seen) for one in members.values()) == 1
+            assert is_restored or not first.seen
+
+
+async def test_a_proxy_forwards_no_cluster_check(member, tmp_path):
+    async with proxying(tmp_path, member) as (_, connect):
+        assert (await (await connect()).request("GET", "/v2/members?cluster-check")).status == 204
+
+
 async def test_start_waits_only_once_for_a_hung_member(member, tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", 0.01)
     probed = []
