@@ -5,8 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.mutants.mutant import Function, LayerRuns, define, replaces, wraps
+from kvraft.core.auth.model import User
 from kvraft.core.replica.reads import Readiness
+from kvraft.server.api.access import AccessControl
 from kvraft.server.api.keys import Keys
+from kvraft.server.api.watch_permission import WatchPermission
 from kvraft.server.observer.replica import ObserverState
 
 
@@ -28,6 +31,18 @@ def _observer_serves_any_copy(state: ObserverState) -> bool:
     return True
 
 
+@replaces(WatchPermission, "is_valid")
+def _watch_keeps_its_permission(permission: WatchPermission) -> bool:
+    return True
+
+
+@wraps(AccessControl, "permits")
+def _watch_keeps_its_password(
+    original: Function, access: AccessControl, admitted: User | None, needed: object
+) -> object:
+    return original(access, admitted and access.auth.user(admitted.name) or admitted, needed)
+
+
 _LEAK_AT_MEMBER: Final = r"at m\d .* has received the protected value"
 
 MUTANTS: Final = (
@@ -43,5 +58,13 @@ MUTANTS: Final = (
     define(
         "unconfirmed observer serves", "An observer serves before a source has confirmed its copy.",
         _observer_serves_any_copy, LayerRuns("auth", r"at o\d .* has not found an existing key"),
+    ),
+    define(
+        "watch authorized only once", "A watch outlives its permission.",
+        _watch_keeps_its_permission, LayerRuns("auth", "has outlived its permission"),
+    ),
+    define(
+        "watch outlives its password", "A new password does not end the user's watches.",
+        _watch_keeps_its_password, LayerRuns("auth", "has outlived its permission"),
     ),
 )  # fmt: skip

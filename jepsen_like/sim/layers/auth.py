@@ -2,7 +2,8 @@
 
 Three members and two observers run with their real ports. A long log precedes auth, and one member
 may miss it. Then the power fails repeatedly, a member loses its disk, and refills are interrupted.
-Meanwhile clients with no, a wrong and the right password use every server.
+Meanwhile clients with no, a wrong and the right password use every server. Others hold
+watches while auth is enabled, and while their access is withdrawn.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import asyncio
 import re
 from base64 import b64encode
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -61,6 +63,9 @@ READS: Final = (
     "GET /secret?wait=true&recursive=true&stream=true&waitIndex=1",
 )
 WRITES: Final = (f"PUT {FIRST}", f"DELETE {LAST}", f"POST {QUEUE}")
+SHARED: Final = "/shared"
+SHARED_WATCH: Final = f"GET {SHARED}?wait=true&recursive=true&stream=true"
+WITHDRAWALS: Final = ("guest", "role", "permission", "password", "user")
 _VALUE: Final = re.compile(r'"value":"((?:secret|intruder)[^"]*)"')
 
 
@@ -101,7 +106,7 @@ class AuthSim:
         self.calls: list[str] = []
         self.is_acknowledged: dict[str, bool] = {}  # by the value of a write with the password
         self.violation = ""  # the first one
-        self.tasks: list[asyncio.Task[None]] = []
+        self.tasks: list[asyncio.Task[object]] = []
 
     def fail(self, text: str) -> None:
         self.run.log(text)
@@ -174,13 +179,17 @@ class AuthSim:
 
     # --- clients -------------------------------------------------------------------------
 
-    async def send(self, host: Host, request: str, password: str, value: str = "") -> str:
+    async def send(
+        self, host: Host, request: str, password: str, value: str = "", user: str = "root"
+    ) -> str:
         """Return all that arrives of the response in time."""
         method, path = request.split()
         body = f"value={value}" if method in ("PUT", "POST") else ""
         lines = [f"{method} /v2/keys{path} HTTP/1.1", f"Host: {host.name}:2379"]
         if password:
-            lines.append(f"Authorization: Basic {b64encode(f'root:{password}'.encode()).decode()}")
+            lines.append(
+                f"Authorization: Basic {b64encode(f'{user}:{password}'.encode()).decode()}"
+            )
         if body:
             lines.append("Content-Type: application/x-www-form-urlencoded")
             lines.append(f"Content-Length: {len(body)}")
@@ -226,6 +235,50 @@ class AuthSim:
         elif status == "404":
             self.fail(f"{who} has not found an existing key")
 
+    async def watch_through(
+        self, root: Client, password: str, withdraw: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Hold a watch at each server while `withdraw` ends its permission."""
+        hosts = [host for host in self.hosts if host.server is not None]
+        watches = [
+            asyncio.create_task(self.send(host, SHARED_WATCH, password, user="web"))
+            for host in hosts
+        ]
+        self.tasks += watches
+        await asyncio.sleep(1)
+        await root.set(f"{SHARED}/before", "permitted")
+        # An observer that is cut off learns of the withdrawal and of the secret together.
+        cut_off = self.rng.choice(self.observers).name
+        self.network.isolate(cut_off)
+        await withdraw()
+        await root.set(f"{SHARED}/after", "withdrawn")
+        self.network.isolated.remove(cut_off)
+        responses = await asyncio.gather(*watches)
+        if not any('"value":"permitted"' in response for response in responses):
+            self.fail("no permitted watch has received its event")
+        for host, response in zip(hosts, responses, strict=True):
+            if '"value":"withdrawn"' in response:
+                self.fail(f"a watch at {host.name} has outlived its permission")
+
+    async def withdraw_access(self) -> None:
+        kind, urls = self.rng.choice(WITHDRAWALS), [host.url for host in self.members]
+        self.run.log(f"a watch loses its {kind}")
+        async with Client(urls, username="root", password=PASSWORD, timeout_s=60) as root:
+            auth, patterns = root.auth, [f"{SHARED}*"]
+            if kind == "guest":
+                await auth.grant("guest", read=patterns)
+                await self.watch_through(root, "", partial(auth.revoke, "guest", read=patterns))
+                return
+            await auth.add_role("reader", read=patterns)
+            await auth.add_user("web", PASSWORD, ["reader"])
+            withdrawals: dict[str, Callable[[], Awaitable[object]]] = {
+                "role": partial(auth.remove_role, "reader"),
+                "permission": partial(auth.revoke, "reader", read=patterns),
+                "password": partial(auth.set_password, "web", "another"),
+                "user": partial(auth.remove_user, "web"),
+            }
+            await self.watch_through(root, PASSWORD, withdrawals[kind])
+
     async def keep_requesting(self) -> None:
         while True:
             await self.run.pause(REQUEST_GAP_S / len(self.hosts))
@@ -253,8 +306,7 @@ class AuthSim:
                 await client.set("/old", OLD_VALUE)
             await client.set(LAST, "secret-last")
             await client.auth.add_user("root", PASSWORD)
-            await client.auth.enable()
-            await client.auth.remove_role("guest")
+            await self.watch_through(client, "", client.auth.enable)
         self.auth_index = max(host.replica.applied_index for host in present if host.replica)
         await wait_until_valid(RECOVERY_S, self.unavailable)
 
@@ -323,6 +375,7 @@ class AuthSim:
         for _ in range(POWER_FAILURES):
             await self.power_failure(victim)
             victim = self.rng.choice(self.members)
+        await self.withdraw_access()
         await self.check_final_state()
 
 

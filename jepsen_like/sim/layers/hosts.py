@@ -144,7 +144,10 @@ class Network:
 def _socket(url: str) -> SimpleNamespace:
     address = server_address(url)
     return SimpleNamespace(
-        address=(address.host, address.port), listen=lambda _: None, close=lambda: None
+        address=(address.host, address.port),
+        listen=lambda _: None,
+        close=lambda: None,
+        getsockname=lambda: ("192.0.2.1", address.port),
     )
 
 
