@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -11,15 +11,6 @@ RETRY_S: Final = 0.2  # between rounds; doubles while no source responds
 # After trying all sources, the observer pauses at most this long, so that it soon notices the end
 # of a long outage.
 MAX_RETRY_S: Final = 5
-
-
-def is_outvoted(cluster_id: str, reported: Sequence[str | None]) -> bool:
-    """Whether most peers have reported one other cluster ID; None stands for no response.
-
-    Fewer peers may be the leftovers of a cluster that was restored under `cluster_id`.
-    """
-    votes = Counter(other for other in reported if other and other != cluster_id)
-    return 2 * max(votes.values(), default=0) > len(reported)
 
 
 class SourceSearch:

@@ -7,7 +7,17 @@ begin together share one request.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+
+
+def is_outvoted(cluster_id: str, reported: Sequence[str | None]) -> bool:
+    """Whether most peers have reported one other cluster ID; None stands for no response.
+
+    Fewer peers may be the leftovers of a cluster that was restored under `cluster_id`.
+    """
+    votes = Counter(other for other in reported if other and other != cluster_id)
+    return 2 * max(votes.values(), default=0) > len(reported)
 
 
 class ClusterCheck:

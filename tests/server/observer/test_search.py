@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.server.observer.search import SourceSearch, is_outvoted
+from kvraft.server.observer.search import SourceSearch
+from kvraft.server.proxy.cluster_check import is_outvoted
 
 
 @pytest.mark.parametrize(

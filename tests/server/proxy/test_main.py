@@ -78,6 +78,20 @@ async def test_another_cluster_at_a_members_address_is_no_endpoint(tmp_path, mon
             assert {*saved(tmp_path)} == {a.url, b.url, c.url}
 
 
+async def test_an_outage_does_not_move_the_proxy_to_another_cluster(tmp_path):
+    async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
+        for one in a, b, c:
+            one.lister, one.cluster_id = lists("1", a, b, c), "1"
+        async with proxying(tmp_path, a, b, c) as (proxy, connect):
+            await until(lambda: saved(tmp_path))
+            a.lister, a.cluster_id = lists("f", a), "f"
+            b.lister = c.lister = responds(503, {})
+            await proxy._refresh(proxy._upstream)
+            assert {*saved(tmp_path)} == {a.url, b.url, c.url}
+            assert (await (await connect()).request("PUT", "/v2/keys/order")).status == 200
+            assert not a.seen
+
+
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_new_connection_reaches_only_the_proxys_own_cluster(tmp_path, is_restored):
     async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
