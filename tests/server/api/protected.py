@@ -9,7 +9,6 @@ import bcrypt
 from kvraft.core.auth import model
 from kvraft.core.auth.model import Access, Role, User
 from kvraft.core.mvcc import auth as v3_auth
-from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.request import Op, Request
 from tests.server.api.fakes import FakeService
 
@@ -60,7 +59,8 @@ def protect(service: FakeService, on: bool = True) -> None:
 
 
 def protect_v3(service: FakeService) -> None:
-    service.store.v3 = v3 = MvccStore()
+    service.store.enable_v3()
+    v3 = service.store.v3
     v3.auth.put_user(v3_auth.User("root", HASH, 1, ("root",)))
     v3.auth.put_user(v3_auth.User("app", HASH, 1, ()))
     v3.auth.is_enabled = True

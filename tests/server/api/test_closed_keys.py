@@ -70,3 +70,9 @@ def test_v3_auth_alone_closes_the_keys_unless_the_flag_is_explicit(enable_v2, is
     assert watch.closed is is_closed
     protect(wire.service)
     assert wire.request(b"GET", b"/v2/keys/a", None, ROOT).status == 200
+
+
+def test_a_store_without_v3_needs_no_check():
+    wire = Wire()
+    assert wire.request(b"PUT", b"/v2/keys/a", b"value=1").status == 201
+    assert not wire.port.auth.guarded

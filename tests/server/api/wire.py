@@ -168,7 +168,7 @@ class Client:
 class Wire:
     """A port over a fake member."""
 
-    def __init__(self, guards: Guards | None = None, *, enable_v2: bool | None = True) -> None:
+    def __init__(self, guards: Guards | None = None, *, enable_v2: bool | None = None) -> None:
         self.loop = FakeLoop()
         self.service = FakeService(clock=lambda: int(self.loop.now * 1e9))
         self.port = ClientPort(self.service, cast(Any, self.loop), guards, enable_v2=enable_v2)

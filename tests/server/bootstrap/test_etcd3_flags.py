@@ -390,7 +390,7 @@ def test_ignored_tuning_flags_share_one_log_line_and_defaults_are_accepted():
         ("--log-level=WARN --enable-v3=false", []),
         ("--enable-v3 --trusted-ca-file=/ca", []),
         ("--pre-vote", ["need --enable-v3"]),
-        ("--enable-v2=false", ["run `kvraftctl auth setup`", "need --enable-v3"]),
+        ("--enable-v2=false", ["need --enable-v3"]),
         ("--enable-v2=false --enable-v3", []),
         ("--enable-v2=false --enable-v3 --proxy=on", ["set it on the members"]),
         ("--enable-v3 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA", ["only TLS 1.3"]),
@@ -401,11 +401,12 @@ def test_differences_from_etcd_3_are_logged(words, warnings):
     assert all(text in line for text, line in zip(warnings, lines, strict=True))
 
 
-def test_only_an_explicit_setting_disables_v2_and_only_beside_v3(config):
+def test_only_an_explicit_setting_disables_v2(config):
+    assert parsed("--enable-v2=false").enable_v2 is False
     assert parsed("--enable-v3", "--enable-v2=false").enable_v2 is False
     assert parsed("--enable-v3", environ={"ETCD_ENABLE_V2": "false"}).enable_v2 is False
     assert parsed("--enable-v3", config("enable-v2: false")).enable_v2 is False
-    for words in ("--enable-v3", "--enable-v3 --enable-v2", "--enable-v2=false"):
+    for words in ("--enable-v3", "--enable-v3 --enable-v2"):
         assert parsed(*words.split(), environ={"ETCD_ENABLE_V2": ""}).enable_v2 is not False
 
 
@@ -561,4 +562,4 @@ def test_loopback_address_of_a_variable_stays_on_loopback_with_v3(words, environ
 def test_only_an_explicit_flag_keeps_v2_open_beside_v3_auth():
     assert parsed("--enable-v3").enable_v2 is None
     assert parsed("--enable-v3", "--enable-v2").enable_v2 is True
-    assert parsed().enable_v2 is True
+    assert parsed().enable_v2 is None
