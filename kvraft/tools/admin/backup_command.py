@@ -209,7 +209,7 @@ def _backup_online(
         hints = (
             f"hint: {what}: `kvraft backup {shlex.join(words)} {more}`"
             for symptom, what, more in _REMEDIES
-            if symptom in str(error)
+            if symptom in str(error) and more not in argv
         )
         return fail("\n".join([str(error), *hints]))
     if stores:

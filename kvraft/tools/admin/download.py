@@ -190,6 +190,8 @@ def _describe_error_response(status: int, body: bytes, user: str) -> str:
         return f"{text}; auth is enabled: use --user root"
     if status == 404:
         return "this URL serves no backups; use the client URL of a kvraft member, without /v2"
-    if ("timed out" in text or "leader" in text) and not _MISMATCH.search(text):
+    # A member that advises `--data-dir` has no local state to serve either.
+    has_state = not (_MISMATCH.search(text) or "--data-dir" in text)
+    if ("timed out" in text or "leader" in text) and has_state:
         return f"{NO_QUORUM}: {text}"
     return f"{status}: {text}"
