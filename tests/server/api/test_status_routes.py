@@ -148,6 +148,12 @@ def test_probes_reflect_quorum_and_write_rejections(wire, client, has_quorum, re
         assert client.request(get(target.encode())).status == expected, target
 
 
+def test_a_member_that_serves_no_keys_is_alive_but_not_ready_for_local_reads(wire, client):
+    wire.service.ready = False
+    assert client.request(get(b"/livez/serializable_read")).status == 200
+    assert client.request(get(b"/readyz/serializable_read")).status == 503
+
+
 def test_probes_list_their_checks_on_request_or_failure(wire, client):
     assert client.request(get(b"/livez")).body == b"ok\n"
     assert client.request(get(b"/livez?verbose")).body == b"[+]serializable_read ok\nok\n"
