@@ -4,12 +4,13 @@ from tests.system.hosts import coreos
 from tests.system.hosts.coreos import state
 
 REASON = "not starting an empty etcd2 beside kvraft.service"
+WANTED = "[Install]\nWantedBy=multi-user.target\n"
 
 
 def add_unit(host, name, dependency, service):
     """Enable a unit like those of CoreOS guides."""
     text = f"[Unit]\n{dependency}={service}.service\nAfter={service}.service\n"
-    text += "[Service]\nExecStart=sleep inf\n[Install]\nWantedBy=multi-user.target\n"
+    text += "[Service]\nExecStart=sleep inf\n" + WANTED
     host.write(f"/etc/systemd/system/{name}.service", text)
     host.do(f"systemctl enable {name}")
 
@@ -75,3 +76,18 @@ def test_an_upgrade_stops_no_daemon_under_a_coreos_name(network, release, previo
     assert state(host, *units) == ["active"] * 6
     host.do("etcdctl set /port 81")
     host.wait_for("grep 81 port")
+
+
+def test_the_first_boot_of_an_image_starts_only_what_its_builder_enabled(network, release):
+    host = coreos.lone_host(network, release)
+    units = host.do("dpkg -L kvraft kvraft-coreos-names | grep -o '[^/]*[.]service$'").split()
+    # systemd enables this unit of no package, which proves that it has applied the presets.
+    host.write("/etc/systemd/system/witness.service", "[Service]\nExecStart=true\n" + WANTED)
+    host.do("systemctl enable kvraft-discovery && echo uninitialized >/etc/machine-id")
+    host.reboot()
+    host.wait_until_idle()
+    assert host.do("systemctl is-enabled witness") == "enabled\n"
+    found = zip(host.systemctl("is-enabled", *units).split(), state(host, *units), strict=True)
+    expected = dict.fromkeys(units, ("disabled", "inactive"))
+    expected["kvraft-discovery.service"] = ("enabled", "active")
+    assert dict(zip(units, found, strict=True)) == expected
