@@ -35,6 +35,16 @@ def test_an_empty_etcd2_does_not_retry_beside_a_member_that_is_only_running(netw
     host.do("systemctl start kvraft && systemctl start guide")
     assert state(host, "etcd2", "guide") == ["inactive", "active"]
 
+    # A member that waits for its quorum is not active yet.
+    host.do("systemctl stop kvraft && rm -r /var/lib/kvraft/*")
+    members = "a=http://localhost:2380,b=http://localhost:12380"
+    settings = "ETCD_NAME=a\nETCD_INITIAL_ADVERTISE_PEER_URLS=http://localhost:2380\n"
+    host.write("/etc/kvraft/kvraft.env", f"{settings}ETCD_INITIAL_CLUSTER={members}\n")
+    host.do("systemctl start --no-block kvraft")
+    host.wait_for("systemctl is-active kvraft | grep activating")
+    host.do("systemctl start etcd2")
+    assert state(host, "kvraft", "etcd2") == ["activating", "inactive"]
+
 
 def test_etcd2_starts_alone_and_where_it_is_set_up_on_purpose(network, release):
     host = coreos.lone_host(network, release)
