@@ -2,14 +2,14 @@
 
 A response may come from a member, or from an intermediary that is unaware of etcd. So `classify` is
 conservative: a change counts as not applied only if a member, or a kvraft proxy, reports that with
-a message that it uses for nothing else.
+a message that it uses for nothing else. `kvraftctl` resends a write by the same rule.
 
     | Response to a change | Outcome |
     |---|---|
     | 2xx | applied |
     | 400, 403, 404, 409, 412 and other 4xx; any error code below 300, 400 and 401 | rejected |
     | 300 `too many requests`, `no space left ...`, `too many passwords ...` | not applied |
-    | 503 `too many connections ...`, `proxy: zero endpoints ...`; 429 | not applied |
+    | 503 `too many connections ...`, `proxy: zero endpoints ...`; 429; 501 | not applied |
     | 300 `server stopped` | unknown: reported both before and after forwarding to the leader |
     | 300 `request timed out...`, `request cancelled`; 301; any other text | unknown |
     | 408, 500, 502, 503, 504 without such a text | unknown |
@@ -45,7 +45,8 @@ _RAFT_INDEX: Final = "X-Raft-Index"
 _RAFT_TERM: Final = "X-Raft-Term"
 
 _REQUEST_TIMEOUT: Final = 408
-_TOO_MANY_REQUESTS: Final = 429
+# Too Many Requests, and the Not Implemented of a read-only proxy
+_NOT_APPLIED_STATUSES: Final = (429, 501)
 _RAFT_CODES: Final = range(300, 400)
 
 # Sent only before the request was forwarded to the leader, or to any member at all.
@@ -114,7 +115,7 @@ def classify(
     if 200 <= status < 300 or status in expected:
         return Disposition.FINAL, ""
     code, text = _code_and_message(status, body)
-    if text in _NOT_APPLIED_MESSAGES or status == _TOO_MANY_REQUESTS:
+    if text in _NOT_APPLIED_MESSAGES or status in _NOT_APPLIED_STATUSES:
         return Disposition.NOT_APPLIED, text
     if code in _RAFT_CODES:
         return Disposition.UNKNOWN, text

@@ -1,11 +1,11 @@
 """Failover, redirects, endpoint synchronization, and the output of --debug."""
 
-import threading
 import time
+from contextlib import suppress
 
 import pytest
 
-from kvraft.client.codec import FORM
+from kvraft.client.codec import FORM, UNAVAILABLE_HEADER
 from kvraft.lib.cli.errors import (
     ClusterUnavailable,
     DeadlineExceeded,
@@ -121,22 +121,6 @@ def test_header_timeout_names_the_endpoint():
         assert api.request("GET", "/x").body == b"late"
 
 
-def test_write_timeout_includes_the_reason_from_health():
-    waiting = threading.Event()
-
-    def full(request):
-        if request.target == "/health":
-            return http_response(503, '{"health": "false", "reason": "no space"}\n')
-        waiting.wait(10)
-        return http_response(200, "late")
-
-    with Stub(full) as stub:
-        api = session(stub.url, timeout_s=0.5)
-        errors = unavailable(lambda: api.request("PUT", "/v2/keys/a", b"value=1", FORM))
-        assert errors == [f"client: endpoint {stub.url} exceeded header timeout: no space"]
-        waiting.set()
-
-
 def test_total_timeout_stops_failover():
     with Stub(slow) as stub:
         api = session(stub.url, stub.url, total_timeout_s=0.05)
@@ -227,24 +211,13 @@ def test_sync_replaces_the_given_endpoints_with_advertised_urls():
 @pytest.mark.parametrize("suffix", ["", "/"])
 @pytest.mark.parametrize("is_other_given", [False, True])
 def test_sync_stays_with_the_member_that_listed_the_members(monkeypatch, suffix, is_other_given):
-    """A paused member would apply the write after its retry, and undo a later write."""
     monkeypatch.setattr("kvraft_cli.session.shuffled", list)
     with Stub(lambda _: None) as other, Stub(lambda _: members([other.url], [stub.url])) as stub:
         api = session(*[other.url] * is_other_given, stub.url + suffix)
         api.synchronise()
         api.request("DELETE", "/v2/keys/lock")
     assert [request.target for request in other.seen] == ["/v2/members"] * is_other_given
-    assert [request.target for request in stub.seen] == ["/v2/members", "/v2/keys/lock"]
-
-
-def test_write_fails_over_from_the_member_that_listed_the_members():
-    routes = {"/v2/keys/a": http_response(500)}
-    with Stub(lambda _: http_response(200, "done")) as other, Stub(by_path(routes)) as stub:
-        routes["/v2/members"] = members([other.url], [stub.url])
-        api = session(stub.url)
-        api.synchronise()
-        assert api.request("DELETE", "/v2/keys/a").body == b"done"
-    assert stub.seen[-1].target == "/v2/keys/a"
+    assert [request.target for request in stub.seen] == ["/v2/members", "/version", "/v2/keys/lock"]
 
 
 def synchronised(*urls, **options):
@@ -418,3 +391,51 @@ def test_a_member_that_sends_its_clients_away_is_asked_for_the_reason():
     with stub, pytest.raises(ClusterUnavailable) as raised:
         session(stub.url).request("GET", "/v2/keys/a")
     assert [str(attempt) for attempt in raised.value.attempts] == ["EOF: it has no leader"]
+
+
+def writes(stub):
+    return [request for request in stub.seen if request.method != "GET"]
+
+
+def member(write):
+    return Stub(lambda request: http_response(200) if request.method == "GET" else write())
+
+
+@pytest.mark.parametrize(
+    ("response", "is_resent"),
+    [
+        (http_response(500), False),
+        (http_response(502), False),
+        (http_response(500, '{"errorCode":300,"cause":"etcdserver: request timed out"}'), False),
+        (None, False),
+        (http_response(500, '{"errorCode":300,"cause":"etcdserver: too many requests"}'), True),
+        (http_response(501), True),
+    ],
+)
+def test_a_write_is_resent_only_if_it_was_certainly_rejected(monkeypatch, response, is_resent):
+    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
+    with member(lambda: response) as first, member(lambda: http_response(200)) as second:
+        with suppress(ClusterUnavailable):
+            session(first.url, second.url).request("DELETE", "/v2/keys/a")
+    assert (len(writes(first)), len(writes(second))) == (1, is_resent)
+
+
+def test_a_write_awaits_its_response_beyond_the_header_timeout():
+    def late():
+        time.sleep(0.1)
+        return http_response(200, "late")
+
+    with member(late) as stub:
+        api = session(stub.url, timeout_s=0.05, total_timeout_s=60)
+        api.transport.exchange("GET", api.pinned_endpoint)  # connects without a time limit
+        assert api.request("DELETE", "/v2/keys/a").body == b"late"
+
+
+@pytest.mark.parametrize(
+    "version", [None, http_response(503), http_response(200, "", **{UNAVAILABLE_HEADER: "true"})]
+)
+def test_a_write_avoids_a_member_that_takes_no_clients(monkeypatch, version):
+    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
+    with Stub(lambda _: version) as first, member(lambda: http_response(200)) as second:
+        assert session(first.url, second.url).request("DELETE", "/v2/keys/a").status == 200
+    assert not writes(first)

@@ -61,6 +61,7 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
         (500, error(300, "etcdserver: no leader"), Disposition.UNKNOWN),
         (500, error(301, "During Leader Election"), Disposition.UNKNOWN),
         (500, error(300, "etcdserver: too many requests"), Disposition.NOT_APPLIED),
+        (501, b"", Disposition.NOT_APPLIED),
         (
             500,
             error(300, "etcdserver: no space left on the device of the data directory"),

@@ -11,9 +11,6 @@ from typing import Final
 
 from kvraft.lib.go.json_encoding import escape
 
-# `/version` has this header while a member sends its clients away.
-UNAVAILABLE_HEADER: Final = b"X-Kvraft-Unavailable"
-
 JSON: Final = b"Content-Type: application/json\r\n"
 TEXT: Final = b"text/plain; charset=utf-8"
 METRICS: Final = b"Content-Type: text/plain; version=0.0.4\r\n"
