@@ -241,9 +241,12 @@ async def main():
     sets = rule_sets(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), True)
     for rules in sets:
         assert [await ensure(rules), await ensure(rules)] == [True, False]
-    other = "-t nat -I POSTROUTING -s 10.5.5.0/24 ! -o docker0 -j MASQUERADE"
-    subprocess.run(["iptables", *other.split()], check=True)
-    assert [await ensure(rules), await ensure(rules)] == [True, False]
+    for other in (
+        "-A POSTROUTING -s 10.5.5.2 -j SNAT --to 192.168.77.200",
+        "-I POSTROUTING -s 10.5.5.0/24 ! -o docker0 -j MASQUERADE",
+    ):
+        subprocess.run(["iptables", "-t", "nat", *other.split()], check=True)
+        assert [await ensure(rules), await ensure(rules)] == [True, False]
     assert [await remove(rules) for rules in sets] == [2, 4]
 
 asyncio.run(main())
