@@ -235,7 +235,7 @@ def test_set_up_removes_foreign_addresses_and_keeps_routes():
 RULES: Final = """
 import asyncio, subprocess
 from ipaddress import IPv4Network
-from kvraft.layers.flannel.iptables import ensure, remove, rule_sets
+from kvraft.layers.flannel.iptables import ensure, exempt, remove, rule_sets
 
 async def main():
     sets = rule_sets(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), True)
@@ -247,6 +247,8 @@ async def main():
     ):
         subprocess.run(["iptables", "-t", "nat", *other.split()], check=True)
         assert [await ensure(rules), await ensure(rules)] == [True, False]
+    for senders in ([IPv4Network("192.168.77.2")], []):
+        assert [await exempt(rules.network, senders) for _ in range(2)] == [True, False]
     assert [await remove(rules) for rules in sets] == [2, 4]
 
 asyncio.run(main())
