@@ -34,6 +34,8 @@ _VARIABLES: Final = {
 
 T = TypeVar("T")
 
+_OTHER_STORE: Final = "using only --endpoints, because the advertised %s is another store"
+
 
 class Context:
     """One run of the program.
@@ -102,7 +104,7 @@ class Context:
         """Create the session as `api` does, but without credentials."""
         assert self._session is None
         self._credentials = ""
-        return self.session(synchronised=self.may_use_advertised_urls())
+        return self.api
 
     def may_use_advertised_urls(self) -> bool:
         """Return `syncs_endpoints`, unless an advertised URL reaches another store."""
@@ -119,7 +121,7 @@ class Context:
             self.transport, endpoints, timeout_s=timeout_s, total_timeout_s=self.total_timeout_s
         )
         if url := find_other_store(session):
-            self.warn(f"using only --endpoints, because the advertised {url} is another store")
+            self.warn(_OTHER_STORE % url)
         return url is None
 
     def session(self, *, synchronised: bool) -> Session:
@@ -137,8 +139,8 @@ class Context:
                 credentials=self.credentials(),
                 report=self._report if self.flags.boolean("debug") else None,
             )
-            if synchronised:
-                self._session.synchronise()
+            if synchronised and (url := self._session.synchronise()):
+                self.warn(_OTHER_STORE % url)
             self._session.report_endpoints()
         return self._session
 

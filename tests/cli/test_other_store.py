@@ -25,6 +25,8 @@ def test_commands_leave_the_other_store_alone(tmp_path, equal_ids):
 
         export = str(tmp_path / "export")
         for words in (
+            ("set", "/job", "1"),
+            ("rm", "--recursive", "/job"),
             ("bench", "--kinds=put", "--seconds=0.1", "--keys=50"),
             ("export", "-o", export),
             ("import-json", "--to=/copy", export),

@@ -414,9 +414,9 @@ def member(write):
 )
 def test_a_write_is_resent_only_if_it_was_certainly_rejected(monkeypatch, response, is_resent):
     monkeypatch.setattr("kvraft_cli.session.shuffled", list)
-    with member(lambda: response) as first, member(lambda: http_response(200)) as second:
-        with suppress(ClusterUnavailable):
-            session(first.url, second.url).request("DELETE", "/v2/keys/a")
+    first, second = member(lambda: response), member(lambda: http_response(200))
+    with first, second, suppress(ClusterUnavailable):
+        session(first.url, second.url).request("DELETE", "/v2/keys/a")
     assert (len(writes(first)), len(writes(second))) == (1, is_resent)
 
 
