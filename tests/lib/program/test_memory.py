@@ -13,6 +13,13 @@ V2_STAT = "anon 70\nfile 900\nshmem 10\n"
 V1_STAT = "rss 1\ntotal_cache 900\ntotal_rss 80\n"
 
 
+def write_cgroups(root, groups, files):
+    paths = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in {**paths, "proc/self/cgroup": groups}.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text + "\n")
+
+
 @pytest.mark.parametrize(
     ("groups", "files", "ratio"),
     [
@@ -48,12 +55,34 @@ V1_STAT = "rss 1\ntotal_cache 900\ntotal_rss 80\n"
 def test_cgroup_limits_are_compared_with_memory_that_cannot_be_freed(
     tmp_path, groups, files, ratio
 ):
-    paths = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
-    for name, text in {**paths, "proc/self/cgroup": groups}.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text + "\n")
+    write_cgroups(tmp_path, groups, files)
     assert memory.nearest_limit(str(tmp_path)).ratio == ratio
     assert memory.available_bytes(str(tmp_path)) == (100 if ratio else None)
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "expected"),
+    [
+        ("0::/a/b", {"a/memory.max": "max", "a/b/memory.max": "max"}, []),
+        ("0::/a/b", {"a/memory.max": "100", "a/b/memory.max": "max"}, ["a"]),
+        ("4:memory:/a/b", {"memory/a/b/tasks": ""}, ["b"]),
+        (
+            "4:memory:/a/b",
+            {"memory/a/memory.limit_in_bytes": "9", "memory/a/b/tasks": ""},
+            ["a", "b"],
+        ),
+        ("4:memory:/only-on-the-host", {"memory/tasks": ""}, ["memory"]),
+        ("4:memory:/", {"memory/release_agent": ""}, []),
+    ],
+)
+def test_statistics_are_read_only_where_a_limit_may_apply(
+    tmp_path, monkeypatch, groups, files, expected
+):
+    write_cgroups(tmp_path, groups, files)
+    read, paths = memory._read, []
+    monkeypatch.setattr(memory, "_read", lambda path: paths.append(path) or read(path))
+    memory.nearest_limit(str(tmp_path))
+    assert [path.split("/")[-2] for path in paths if path.endswith("memory.stat")] == expected
 
 
 @pytest.mark.parametrize(
