@@ -10,7 +10,7 @@ import pytest
 
 from kvraft.tools.init.cluster import Cluster
 from kvraft.tools.init.contents import prometheus_config
-from tests.system.packaging.files import alerts, panel_query
+from tests.system.packaging.files import alerts, manifests, panel_query
 from tests.system.packaging.promtool import NEEDS_PROMTOOL, failures
 
 ZERO: Final = "0x20"
@@ -19,6 +19,12 @@ GROWING: Final = "0+5x20"
 DAY_S: Final = 86_400  # the clock of a test starts at 0
 EXPIRY: Final = "kvraft_certificate_expiry_timestamp_seconds"
 BACKED_UP: Final = "kvraft_backup_success_timestamp_seconds"
+# The Prometheus Operator names a job after the Service that it scrapes.
+(METRICS_SERVICE,) = (
+    one["metadata"]["name"]
+    for one in manifests()
+    if any(port["name"] == "metrics" for port in one["spec"].get("ports", ()))
+)
 
 # alert -> series -> its values on an instance that must fire, and on one that must not
 CASES: Final = {
@@ -76,10 +82,21 @@ def test_each_alert_has_a_test_case() -> None:
 
 
 @NEEDS_PROMTOOL
-@pytest.mark.parametrize("job", ["kvraft", "kvraft-etcd"])
+@pytest.mark.parametrize("job", ["kvraft", "kvraft-etcd", METRICS_SERVICE])
 def test_each_alert_fires_for_the_bad_instance_only(job: str, tmp_path: Path) -> None:
     cases = [*CASES.items(), ("KvraftProxyWithoutMembers", QUIET_PROXY)]
     assert not failures(tmp_path, [rule_test(alert, case, job) for alert, case in cases])
+
+
+@NEEDS_PROMTOOL
+def test_clusters_in_different_namespaces_are_not_compared(tmp_path: Path) -> None:
+    case = {
+        f'kvraft_{kind}_index{{namespace="{namespace}"}}': (values, values)
+        for kind in ("commit", "applied")
+        for namespace, values in (("new", ONE), ("old", "50000x20"))
+    }
+    test = rule_test("KvraftMemberFallsBehind", case, METRICS_SERVICE, fires=False)
+    assert not failures(tmp_path, [test])
 
 
 @NEEDS_PROMTOOL
