@@ -284,11 +284,9 @@ def test_timeout_hint_suggests_cluster_health_with_the_same_endpoints():
 @pytest.mark.parametrize(
     ("line", "warning"),
     [
-        ("set /pw --ttl 500 secret", "the arguments are read as `secret /pw`"),
-        ("set --ttl 500 /a 1 --ttl 9", "the arguments are read as `/a 1 --ttl 9`"),
-        ("set /a 1 --swap-with-value ''", "an empty --swap-with-value compares nothing"),
+        ("watch --forever /a --recursive", "the arguments are read as `/a --recursive`"),
+        ("set /pw --ttl 500 secret", ""),
         ("set /a 1 --swap-with-index 0", "--swap-with-index 0 compares nothing"),
-        ("rm /a --with-value=", "an empty --with-value compares nothing"),
         ("rm /a --with-index 0", "--with-index 0 compares nothing"),
         ("set /a 1 --ttl 500 --swap-with-value old", ""),
         ("set --ttl 500 /a -5", ""),

@@ -42,7 +42,12 @@ def ran(*words, typed=b"", node=FILE, action="set"):
         ("update k v", "PUT /v2/keys/k?prevExist=true value=v"),
         ("mkdir d", "PUT /v2/keys/d?dir=true&prevExist=false"),
         ("setdir d --ttl 5", "PUT /v2/keys/d?dir=true ttl=5"),
-        ("updatedir d", "PUT /v2/keys/d?dir=true&prevExist=true"),
+        ("set k --ttl 5 v", "PUT /v2/keys/k ttl=5&value=v"),
+        ("set --ttl 5 k v --swap-with-value o", "PUT /v2/keys/k?prevValue=o ttl=5&value=v"),
+        ("set --ttl 5 k -Xmx1g", "PUT /v2/keys/k ttl=5&value=-Xmx1g"),
+        ("set k -5 --ttl 5", "PUT /v2/keys/k ttl=5&value=-5"),
+        ("set --ttl 5 -- k --ttl", "PUT /v2/keys/k ttl=5&value=--ttl"),
+        ("rm --dir k --with-index 5", "DELETE /v2/keys/k?dir=true&prevIndex=5"),
         ("rm k", "DELETE /v2/keys/k"),
         (
             "rm k --dir --recursive --with-index 5 --with-value a",
@@ -224,3 +229,39 @@ def test_value_that_cannot_name_a_flag_may_begin_with_a_dash(value):
 
 def test_insecure_discovery_of_etcdctl_3_is_accepted():
     assert ran("--insecure-discovery", "get", "/k").out == "v\n"
+
+
+def found(**fields):
+    return http_response(200, {"action": "get", "node": FILE | fields}, X_Etcd_Index="9")
+
+
+def api_error(status, code):
+    return http_response(status, {"errorCode": code, "message": "m", "cause": "/k", "index": 9})
+
+
+@pytest.mark.parametrize(
+    "line", ["set --ttl 5 k v --swap-with-valeu o", "rm --dir k --with-valeu=o"]
+)
+def test_a_mistyped_late_condition_is_an_error(line):
+    result = ran(*line.split())
+    assert (result.code, result.requests) == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("words", "current", "write"),
+    [
+        (["set", "k", "v", "--swap-with-value", ""], found(value=""), "?prevIndex=4"),
+        (["set", "k", "v", "--swap-with-value", ""], api_error(404, 100), "?prevExist=false"),
+        (["set", "k", "v", "--swap-with-value", ""], found(), None),
+        (["set", "k", "v", "--swap-with-value", "", "--swap-with-index", "4"], found(), None),
+        (["rm", "k", "--with-value", ""], found(value=""), "?prevIndex=4"),
+        (["rm", "k", "--with-value", ""], api_error(404, 100), None),
+        (["rm", "k", "--with-value", ""], found(), None),
+        (["updatedir", "k"], api_error(404, 100), "?dir=true&prevExist=true"),
+        (["updatedir", "k"], api_error(400, 104), None),
+    ],
+)
+def test_a_condition_that_the_api_lacks_is_checked_first(words, current, write):
+    result = ran_against([current, found()], words)
+    assert result.code == (0 if write else 4)
+    assert [one.target for one in result.requests[1:]] == ([f"/v2/keys/k{write}"] if write else [])

@@ -351,7 +351,7 @@ def test_a_command_gets_its_flags_and_arguments(monkeypatch):
     monkeypatch.setattr("kvraft_cli.commands.keys.set_", fake)
 
     assert main.dispatch(["-o", "json", "set", "k", "--ttl", "5", "v"], in_memory) == 3
-    assert seen == [("json", 5, ["v", "k"])]
+    assert seen == [("json", 5, ["k", "v"])]
 
 
 def test_dispatch_passes_parsed_settings_to_extra_commands(monkeypatch):
