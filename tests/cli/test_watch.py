@@ -9,8 +9,9 @@ import pytest
 from kvraft.lib.cli.errors import Failure
 from kvraft_cli.commands import watch
 from kvraft_cli.commands.watch import split_key_and_command, start_error_text
+from tests.cli.conftest import kvraftctl
 from tests.cli.fakes import ran_against
-from tests.support.scripted import http_response
+from tests.support.scripted import Stub, head, http_response
 
 END = http_response(400, '{"errorCode":401,"message":"cleared","cause":"c","index":9}')
 CLEARED = "Error:  401: cleared (c) [9]\n"
@@ -161,3 +162,22 @@ def test_interrupt_exits_with_0(monkeypatch):
     watch.end_on_interrupt()
     handlers[0](signal.SIGINT, None)
     assert codes == [0]
+
+
+def test_a_watch_that_is_cut_off_before_its_first_event_misses_nothing(monkeypatch):
+    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
+    cut_off = head(200, 99, X_Etcd_Index="7", Connection="close")
+    with Stub(lambda _: cut_off) as dying, Stub(lambda _: event(8)) as other:
+        result = kvraftctl("--no-sync", "--endpoints", f"{dying.url},{other.url}", "watch", "k")
+    assert result[:2] == (0, "v8\n")
+    assert other.seen[0].target.endswith("waitIndex=8")
+
+
+def test_a_quiet_watch_outlives_the_history():
+    def cleared(index):
+        return http_response(400, {"errorCode": 401, "message": "m", "cause": "c", "index": index})
+
+    replies = [http_response(200, X_Etcd_Index="7"), cleared(5000), cleared(5000), event(5001)]
+    result = ran_against(replies, ["watch", "k"])
+    assert result[:3] == (0, "v5001\n", "")
+    assert indices(result) == [0, 8, 4200, 0]
