@@ -35,8 +35,9 @@ def prefix() -> tuple[str, ...]:
 
 def has_namespaces() -> bool:
     """Whether the kernel gives this user the namespaces of a lab."""
-    code = "import kvraft.tools.lab.isolation as lab; print(bool(lab.supervisor_command()))"
-    return subprocess.check_output((*prefix(), sys.executable, "-c", code), cwd=ROOT) == b"True\n"
+    code = "import kvraft.tools.lab.isolation as lab; lab.supervisor_command()"
+    argv = (*prefix(), sys.executable, "-c", code)
+    return not subprocess.run(argv, cwd=ROOT, capture_output=True, check=False).returncode
 
 
 def _mount_for_others(paths: set[Path]) -> None:

@@ -2,6 +2,6 @@
 
 Clients: start with `message` (parser, errors), then `pool` and `client_connection` (asyncio) or
 `blocking`; `lanes` queues a pool's requests, and `redirect` resolves Location headers.
-Servers: `guards` (Host and Origin checks), `slots` (connection limit, deadlines), `user_gate`
-(local users), and `aiohttp_guard`, which applies all three to an aiohttp server.
+Servers: `guards` (Host and Origin checks), `slots` (connection limit, deadlines), and
+`aiohttp_guard`, which applies both to an aiohttp server.
 """

@@ -20,6 +20,7 @@ from urllib.parse import quote
 
 import kvraft
 from kvraft.layers.cloudinit.executor import RootDirectory
+from kvraft.layers.fleet.model import LAB_RUN_DIR
 from kvraft.layers.fleet.process import mount_namespace
 from kvraft.layers.fleet.process.mounts import TUNABLE_PATHS
 from kvraft.layers.fleet.process.plan import Mount, MountKind
@@ -60,7 +61,7 @@ def enter(host_dir: str) -> None:
     os.makedirs(units, exist_ok=True)
     programs.run("mount", "--bind", f"{host_dir}/units", units)
     _mount_private_dirs(root)
-    _add_lab_sockets(f"{root}{programs.LAB_RUN_DIR}", f"{host_dir}/../../ssh")
+    _add_lab_sockets(f"{root}{LAB_RUN_DIR}", f"{host_dir}/../../ssh")
     os.chdir(root)
     programs.run("pivot_root", ".", ".")
     programs.run("umount", "-l", ".")
@@ -79,7 +80,7 @@ def _add_lab_sockets(directory: str, supervisor: str) -> None:
     os.mkdir(directory)
     with open(f"{directory}/ssh", "w", encoding="ascii") as socket:
         programs.run("mount", "--bind", supervisor, socket.name)
-    os.symlink(f"{programs.LAB_RUN_DIR}/fleet.sock", f"{directory}/../fleet.sock")
+    os.symlink(f"{LAB_RUN_DIR}/fleet.sock", f"{directory}/../fleet.sock")
 
 
 def _program_mounts() -> list[str]:

@@ -16,9 +16,8 @@ POLL_S: Final = 0.2
 DISK_READY: Final = "disk ready"
 
 DISCOVERY_PORT: Final = 8087
-CLIENT_PORT: Final = 2379
 # The earliest CoreOS guides use port 4001.
-CLIENT_PORTS: Final = (CLIENT_PORT, 4001)
+CLIENT_PORTS: Final = (2379, 4001)
 
 _FIRST_HOST_OCTET: Final = 101
 _PUBLIC_DISCOVERY: Final = re.compile(r"https?://discovery\.etcd\.io/[^\s\"']*")

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import httptools
 
-from kvraft.lib.http.user_gate import UserGate
+from kvraft.tools.lab.user_gate import UserGate
 
 # At most this many bytes are read at once from an outside client or a host.
 PIPE_BYTES: Final = 64 << 10

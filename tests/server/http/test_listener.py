@@ -263,15 +263,6 @@ async def test_the_backlog_is_long_but_plain_accepts_fit_the_descriptors(
     assert backlogs == [100, per_turn, 100, listener_module.TLS_BACKLOG]
 
 
-async def test_connections_pass_through_the_user_gate(monkeypatch):
-    gated = []
-    monkeypatch.setattr(listener_module, "with_gate_if_configured", lambda _: lambda: Echo(gated))
-    async with port(None) as open_port:
-        await (await open_port.connect_raw()).echoed()
-        assert (len(gated), open_port.made) == (1, [])
-        gated[0].abort()
-
-
 async def test_no_connection_leaks_while_the_listener_closes():
     for iterations in range(5):  # between the connect and the close
         async with port(None) as open_port:

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.process.processes import descendants
 from kvraft.testing.certificates import create_certificates
-from kvraft.tools.lab import control, isolation
+from kvraft.tools.lab import control
 
 STEP_TIMEOUT_S: Final = 120.0  # for one step on a busy machine; most take a second
 PAUSE_S: Final = 0.5
@@ -267,8 +267,8 @@ def namespaces(pids):
 
 
 def traces(own):
-    """Files and processes of labs, and other processes in this lab's networks."""
-    found = [f"file {path}" for path in Path("/tmp").glob("kvraft-lab*")]
+    """Processes of labs, and other processes in this lab's networks."""
+    found = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             argv = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
@@ -333,8 +333,6 @@ def main():
     parser.add_argument("--kill", type=int, default=0, metavar="ROUNDS")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     given = parser.parse_args()
-    if not isolation.supervisor_command():
-        sys.exit("the story changes routes, so it needs network namespaces")
     if not given.kill:
         return 0 if story("", 0) else 1
     print(f"seed {given.seed}")

@@ -8,8 +8,6 @@ from tests.tools.lab.throwaway import Lab
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(300)]
 
-# A lab without namespaces has its directory there until `down`.
-LAB_FOOTPRINT = {"/tmp"}
 CLOUD_CONFIG = """\
 #cloud-config
 hostname: WORD
@@ -30,35 +28,22 @@ coreos:
         [Install]
         WantedBy=multi-user.target
 """
-FLEET = """\
-#cloud-config
-coreos:
-  etcd2:
-    advertise-client-urls: http://$private_ipv4:2379
-    listen-client-urls: http://$private_ipv4:2379
-  fleet: {public-ip: $private_ipv4}
-  units:
-    - {name: etcd2.service, command: start}
-    - {name: fleet.service, command: start}
-"""
 
 
 def configure(lab):
-    """Apply one cloud-config at the boot, and another by hand; return the output of `up`."""
-    output = lab.up(CLOUD_CONFIG.replace("WORD", "early"))
+    """Apply one cloud-config at the boot, and another by hand."""
+    lab.up(CLOUD_CONFIG.replace("WORD", "early"))
     lab.sh("sudo coreos-cloudinit --from-file -", text=CLOUD_CONFIG.replace("WORD", "late"))
     assert lab.sh("systemctl is-active early late") == "active\nactive\n"
-    assert lab.sh("cd $KVRAFT_LAB_ROOT/etc; cat hostname early.conf late.conf") == "late\nearlylate"
-    return output
+    assert lab.sh("cd /etc; cat hostname early.conf late.conf") == "late\nearlylate"
 
 
 @pytest.mark.parametrize("user", ["root", "user"])
-@pytest.mark.parametrize("namespaces", [True, False], ids=["overlays", "no namespaces"])
-def test_cloud_config_changes_only_its_host(root, user, namespaces):
-    lab = Lab(root, user, namespaces=namespaces)
-    assert ("write to the real disk" in configure(lab)) != namespaces
+def test_cloud_config_changes_only_its_host(root, user):
+    lab = Lab(root, user)
+    configure(lab)
     lab.run("down")
-    assert root.footprint() <= LAB_FOOTPRINT
+    assert root.footprint() == set()
 
 
 def test_root_in_a_container_gets_overlays_of_the_subdirectories(root):
@@ -128,32 +113,31 @@ def test_host_may_change_only_the_kernel_settings_of_its_namespaces(root):
     assert [int(mask, 16) & module_and_time for mask in masks] == [0] * 15
 
 
-def test_host_without_namespaces_uses_its_own_programs(root):
-    root.sh(r"""for name in docker etcdctl systemd-run; do
-        rm -f /usr/bin/$name; printf '#!/bin/sh\n: >/ran\n' >/usr/bin/$name; chmod +x /usr/bin/$name
-    done""")
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("rm /usr/bin/unshare", "No such file or directory: 'unshare'"),
+        ("rm -f /usr/bin/ip /usr/sbin/ip", "failed to execute ip"),
+        (
+            r"printf '#!/bin/sh\necho not permitted >&2; exit 1' >/usr/bin/unshare",
+            "not permitted",
+        ),
+    ],
+)
+def test_lab_does_not_start_without_namespaces(root, script, reason):
+    root.sh(script)
     before = root.footprint()
-    lab = Lab(root, namespaces=False)
-    lab.up(FLEET)
-    job = """[Service]
-ExecStartPre=-/usr/bin/docker rm -f db
-ExecStartPre=-/bin/docker run --name db redis
-ExecStart=/usr/bin/sh -c '/usr/bin/etcdctl --timeout 30s --total-timeout 60s set /job done'
-"""
-    output = lab.sh("cd; cat >job.service; fleetctl --request-timeout 60 run job", text=job)
-    assert "No such container: db" in output
-    assert "cannot run a container in a lab without namespaces" in output
-    assert "\ndone\n" in output
-    lab.sh("coreos-cloudinit --from-file -", text="#!/bin/sh\n")
-    assert "-confdir /tmp/kvraft-lab-0-lab/" in lab.sh("systemctl cat confd")
-    bystander = root.sh(
-        "cd /tmp/kvraft-lab-0-lab/hosts; cd /; sleep 1000 >/dev/null 2>&1 & echo $!"
-    )
-    lab.run("down")
-    assert root.footprint() - before <= LAB_FOOTPRINT
-    assert root.sh(f"cat /proc/{bystander.strip()}/cmdline").startswith("sleep")
-    assert root.sh("grep -ls kvraft-lab-0-lab/hosts/ /proc/[0-9]*/environ || true") == ""
-    assert "without a slash" in lab.run("up", "--name", "a/b", status=1)
+    lab = Lab(root)
+    output = lab.up(CLOUD_CONFIG, status=1)
+    assert "a lab needs `unshare`" in output
+    assert reason in output
+    assert "no lab" in lab.run("status", status=1)
+    assert root.footprint() == before
+
+
+def test_host_does_not_boot_outside_its_namespaces(root):
+    output = root.run(sys.executable, "-m", "kvraft.tools.lab.boot", status=1)
+    assert "only as the init process" in output
 
 
 RUN_UNITS = """

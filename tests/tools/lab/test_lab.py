@@ -1,15 +1,13 @@
-"""A real lab of one host, with namespaces of its own and without."""
+"""A real lab of one host."""
 
 from __future__ import annotations
 
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -21,11 +19,10 @@ from kvraft.tools.lab import control, isolation
 from tests.support import unprivileged
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-NEEDED = "bash cat env grep ip sh sleep".split()
 
 # A unit survives a restart of fleetd, but not a stop.
 RESTART_FLEET = r"""
-cd $KVRAFT_LAB_ROOT/run
+cd /run
 export FLEETCTL_REQUEST_TIMEOUT=30
 printf '[Service]\nExecStart=/bin/sleep 1000\n' >u@.service
 fleetctl start u@1 >/dev/null 2>&1
@@ -85,8 +82,8 @@ def is_served(address, user):
 
 
 def traces_of(home):
-    """Processes with this home directory, and the directory of a lab without namespaces."""
-    found = [str(path) for path in Path(tempfile.gettempdir()).glob(f"kvraft-lab-*{os.getpid()}")]
+    """Processes with this home directory."""
+    found = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             if f"HOME={home}".encode() in (process / "environ").read_bytes().split(b"\0"):
@@ -94,19 +91,19 @@ def traces_of(home):
     return found
 
 
-@pytest.fixture(params=["namespaces", "shared"])
+@pytest.fixture
 def lab(request, tmp_path):
     environ = {**os.environ, "HOME": str(tmp_path)}  # by which its processes are found
     python = (sys.executable,)
-    if request.param == "shared":
-        for name in NEEDED:
-            (tmp_path / name).symlink_to(str(shutil.which(name)))
-        environ["PATH"] = str(tmp_path)
-    elif not isolation.supervisor_command():
+    try:
+        isolation.supervisor_command()
+    except CallerError:
         pytest.skip("no namespaces are allowed here")
-    elif request.param == "namespaces of a user":
+    if getattr(request, "param", "") == "ordinary user":
         if not unprivileged.prefix():
             pytest.skip(unprivileged.UNAVAILABLE)
+        if not unprivileged.has_namespaces():
+            pytest.skip("ordinary users have no namespaces here")
         python = (*unprivileged.prefix(), sys.executable)
     yield Lab(environ, python)
     deadline_s = time.monotonic() + 60
@@ -115,27 +112,24 @@ def lab(request, tmp_path):
     assert not left
 
 
-@pytest.mark.parametrize("lab", ["namespaces", "namespaces of a user", "shared"], indirect=True)
+@pytest.mark.parametrize("lab", ["caller", "ordinary user"], indirect=True)
 def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
     shown = lab.run("up", "--central", "1", "--workers", "0")
-    assert "central1  172.17.8.101  ready" in shown.replace("127.17.0", "172.17.8"), shown
+    assert "central1  172.17.8.101  ready" in shown, shown
     assert "is already running" in lab.run("up")
     owner = os.getuid() or (0 if lab.python == (sys.executable,) else unprivileged.NOBODY)
-    endpoints = re.findall(r"(127\.\S+?)(?:$|:(\d+)|(?= ))", shown, re.MULTILINE)
-    for host, port in endpoints:  # without namespaces the host's own address is another one
-        address = (host, int(port or 2379))
-        assert is_served(address, owner)
-        if os.getuid() == 0:
-            assert is_served(address, 0)
-            assert not is_served(address, 65533), "another user could run programs as the owner"
+    outside = ("127.0.0.1", int(re.findall(r"127\.0\.0\.1:(\d+)", shown)[0]))
+    assert is_served(outside, owner)
+    if os.getuid() == 0:
+        assert is_served(outside, 0)
+        assert not is_served(outside, 65533), "another user could run programs as the owner"
     assert lab.run("enter", "central1", "etcdctl", "set", "/a", "1") == "1\n"
     address = re.findall(r"\S+\.101", shown)[0]
     there = lab.run("enter", "central1", "ssh", f"core@{address}", "etcdctl get /a; exit 3")
     assert there == "1\n"
-    if "172.17.8" in shown:  # it has a bridge of its own for containers
-        at_bridge = ("etcdctl", "--no-sync", "--endpoints", "http://172.17.0.1:2379", "get", "/a")
-        assert lab.run("enter", "central1", "timeout", "20", *at_bridge) == "1\n"
-    edit = "sudo sed -i s/role=central/role=edited/ $KVRAFT_LAB_ROOT/usr/share/oem/cloud-config.yml"
+    at_bridge = ("etcdctl", "--no-sync", "--endpoints", "http://172.17.0.1:2379", "get", "/a")
+    assert lab.run("enter", "central1", "timeout", "20", *at_bridge) == "1\n"
+    edit = "sudo sed -i s/role=central/role=edited/ /usr/share/oem/cloud-config.yml"
     assert lab.run("enter", "central1", "sh", "-c", edit) == ""
     # The commands on a stored disk may lack the host's addresses.
     edit = "sed -i /COREOS_P/d $(command -v coreos-cloudinit)"

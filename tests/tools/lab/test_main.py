@@ -83,9 +83,10 @@ def test_public_discovery_url_is_replaced_in_cloud_config():
 
 
 @pytest.mark.ci
-def test_sudo_runs_its_arguments(tmp_path):
-    programs.install(str(tmp_path), {})
-    sudo = f"{tmp_path}{programs.BIN_DIR}/sudo"
+def test_sudo_runs_its_arguments(tmp_path, monkeypatch):
+    monkeypatch.setattr(programs, "BIN_DIR", str(tmp_path))
+    programs.install({})
+    sudo = tmp_path / "sudo"
     for argv in (
         ["printf", "%s|", "-u", "a b"],
         ["-E", "-u", "core", "--", "printf", "%s|", "-u", "a b"],

@@ -7,26 +7,20 @@ import socket
 import pytest
 
 from kvraft.layers.fleet.backend import RunState
-from kvraft.lib.http.user_gate import UserGate, open_netlink
 from kvraft.tools.lab import boot
-from kvraft.tools.lab.isolation import Isolation
+from kvraft.tools.lab.isolation import Namespaces
 from kvraft.tools.lab.plan import Host
 from kvraft.tools.lab.port_forward import ExternalAccess, forward
 from kvraft.tools.lab.supervisor import HostProcess
+from kvraft.tools.lab.user_gate import UserGate, open_netlink
 
 
-class _Plain(Isolation):
+class _Plain(Namespaces):
     """No network at all; the first process of a host only reports its boot result."""
-
-    network = "127.0.0"
-    is_shared = False
 
     def __init__(self, directory, problem):
         self.directory = directory
         self._response = f'{{"problem": "{problem}", "broken": []}}'
-
-    def prepare(self):
-        pass
 
     def connect(self, host):
         return ["sh", "-c", 'echo "$0"', self._response]

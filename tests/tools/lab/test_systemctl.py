@@ -109,12 +109,9 @@ def test_masked_or_missing_unit_is_not_found(tmp_path):
 # --- `journalctl` of a lab's host -----------------------------------------------------------------
 
 
-ARGV = (sys.executable, "-m", "kvraft.tools.lab.journalctl", "-o", "cat")
-
-
 @pytest.fixture
-def environ(tmp_path):
-    """The variables of a host with a unit of its own and one of the fleet."""
+def journalctl(tmp_path):
+    """The command on a host with a unit of its own and one of the fleet."""
     for place, time_s, lines in (
         ("units/a.service", 1.0, [b"one", b"two"]),
         ("fleet/units/b.service", 0.0, [b"zero"]),
@@ -125,30 +122,30 @@ def environ(tmp_path):
         journal = Journal(str(unit / "journal"))
         journal.write(time_s, "program", 1, lines)
         journal.close()
-    return {**os.environ, "KVRAFT_LAB_ROOT": str(tmp_path)}
+    code = f"""
+from kvraft.tools.lab import systemctl
+systemctl.HOST_STATE_DIR = "{tmp_path}/run/units"
+systemctl.FLEET_STATE_DIR = "{tmp_path}/run/fleet/units"
+from kvraft.tools.lab.journalctl import main
+main()
+"""
+    return (sys.executable, "-c", code, "-o", "cat")
 
 
 @pytest.mark.ci
-def test_journalctl_shows_selected_units_or_all(environ):
+def test_journalctl_shows_selected_units_or_all(journalctl):
     for options, output in (
         (["-xe"], b"zero\none\ntwo\n"),
         (["-n", "1", "-u", "a", "-u", "b"], b"two\n"),
         (["-u", "b"], b"zero\n"),
     ):
-        assert subprocess.check_output((*ARGV, *options), env=environ) == output
+        assert subprocess.check_output((*journalctl, *options)) == output
 
 
 @pytest.mark.ci
-def test_journalctl_exits_quietly_on_a_closed_pipe(environ):
+def test_journalctl_exits_quietly_on_a_closed_pipe(journalctl):
     reading, writing = os.pipe()
     os.close(reading)
-    ran = subprocess.run(ARGV, env=environ, stdout=writing, stderr=subprocess.PIPE, check=False)
+    ran = subprocess.run(journalctl, stdout=writing, stderr=subprocess.PIPE, check=False)
     os.close(writing)
     assert (ran.returncode, ran.stderr) == (-signal.SIGPIPE, b"")
-
-
-@pytest.mark.ci
-def test_systemctl_runs_as_a_command(tmp_path, environ):
-    (tmp_path / "etc" / "machine-id").write_text("0682a8f2\n")
-    command = (sys.executable, "-m", "kvraft.tools.lab.systemctl", "cat", "etcd2")
-    assert b"ExecStart=/usr/bin/etcd2" in subprocess.check_output(command, env=environ)

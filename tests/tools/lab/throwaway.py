@@ -107,7 +107,7 @@ def throwaway_root(directory):
 class Lab:
     """`kvraft lab` on a throwaway root, for "root", "mapped root" or "user"."""
 
-    def __init__(self, root, user="root", *, namespaces=True):
+    def __init__(self, root, user="root"):
         self._root = root
         prefix = ()
         if user != "root" and not (unprivileged.prefix() and unprivileged.has_namespaces()):
@@ -117,9 +117,6 @@ class Lab:
         elif user == "mapped root":
             pid = root.sh("unshare -r sh -c 'echo $$; exec sleep infinity >/dev/null 2>&1' &")
             prefix = ("nsenter", f"--target={pid.strip()}", "--user", "--preserve-credentials")
-        if not namespaces:
-            root.sh("mkdir /dev/shm/bin; ln -s /bin/false /dev/shm/bin/unshare")
-            prefix = (*prefix, "env", f"PATH=/dev/shm/bin:{PATH}")
         self._command = (*prefix, sys.executable, "-m", "kvraft", "lab")
 
     def argv(self, *words):

@@ -38,13 +38,6 @@ def translated(*lines, unit="", name="a@1.service"):
     )
 
 
-def test_only_the_programs_of_a_lab_host_replace_those_of_the_machine():
-    kept = "/usr/bin/sleep /usr/bin/docker-compose /opt/bin/docker ${HOME}/bin/docker"
-    file = service(f"ExecStart=-/usr/bin/docker /bin/docker {kept}")
-    plan = translate("a.service", file, Host(lab_programs={"docker": "/lab/docker"}), {})
-    assert plan.commands[EXEC_START][0].words == ("/lab/docker", "/lab/docker", *kept.split())
-
-
 VALUES = [
     ("Type=idle", "oneshot", False),
     ("Type=oneshot", "oneshot", True),

@@ -90,7 +90,9 @@ def test_status_uses_api_advertised_by_remote_machine(fleet, tmp_path, capfd):
         assert request.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
 
 
-def test_lab_machine_is_contacted_only_from_inside_the_lab(tools, fleet, capfd):
+def test_lab_machine_is_contacted_only_from_inside_the_lab(
+    tools, fleet, capfd, tmp_path, monkeypatch
+):
     """Outside the lab, its address may belong to another machine."""
     remote = fleet.machines[REMOTE]
     fleet.machines[REMOTE] = replace(remote, api_url="unix:///run/kvraft-lab/fleet.sock")
@@ -101,8 +103,8 @@ def test_lab_machine_is_contacted_only_from_inside_the_lab(tools, fleet, capfd):
             "10.0.0.2 is a lab host; run the command inside the lab: kvraft lab enter"
         )
         assert capfd.readouterr().out == ""
-    environ = {"FLEET_MACHINE_ID": LOCAL, "KVRAFT_LAB_ROOT": ""}
-    assert fleetctl(fleet, "ssh", "far@1", "ls", environ=environ).code == 0
+    monkeypatch.setattr("kvraft.layers.fleet.ctl.unit_output.LAB_RUN_DIR", str(tmp_path))
+    assert run(fleet, "ssh", "far@1", "ls").code == 0
     assert remote_command(capfd.readouterr().out) == ["10.0.0.2", "ls"]
 
 

@@ -1,15 +1,13 @@
 """Connections are admitted by the local user that opened them."""
 
-import asyncio
 import os
 import socket
 from contextlib import contextmanager
 
 import pytest
-import uvloop
 
-from kvraft.lib.http import user_gate
-from kvraft.lib.http.user_gate import UserGate, open_netlink, with_gate
+from kvraft.tools.lab import user_gate
+from kvraft.tools.lab.user_gate import UserGate, open_netlink
 
 OWNER = os.getuid() or 65534  # root would always be admitted
 OTHER = OWNER - 1
@@ -29,7 +27,6 @@ def owner_connection(port):
         yield client
 
 
-@pytest.mark.linux
 def test_only_connections_of_the_user_are_admitted():
     with socket.create_server(("127.0.0.1", 0)) as listening, open_netlink() as kernel:
         with owner_connection(listening.getsockname()[1]) as client:
@@ -47,42 +44,9 @@ def test_only_connections_of_the_user_are_admitted():
             accepted.close()
 
 
-@pytest.mark.linux
 def test_missing_sock_diag_raises_peer_user_unavailable(monkeypatch):
     """Otherwise all clients would be rejected with a misleading error."""
     for number in (0, 99):  # a netlink family without socket information, and an invalid one
         monkeypatch.setattr(user_gate, "NETLINK_SOCK_DIAG", number)
         with pytest.raises(user_gate.PeerUserUnavailable):
             open_netlink()
-
-
-async def response_to_owner(user):
-    """Return what the owner receives from a server that admits only `user`."""
-
-    class Greeting(asyncio.Protocol):
-        def connection_made(self, transport):
-            transport.write(b"hello")
-            transport.close()
-
-    listening = socket.create_server(("127.0.0.1", 0))
-    kernel = open_netlink()
-    loop = asyncio.get_running_loop()
-    async with await loop.create_server(
-        with_gate(UserGate(user, kernel), Greeting), sock=listening
-    ) as server:
-        with owner_connection(server.sockets[0].getsockname()[1]) as client:
-            reader, writer = await asyncio.open_connection(sock=client)
-            try:
-                return await reader.read()
-            except ConnectionResetError:
-                return b""
-            finally:
-                writer.close()
-                kernel.close()
-
-
-@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-@pytest.mark.linux
-def test_gated_server_responds_only_to_its_user(run):
-    assert run(response_to_owner(OWNER)) == b"hello"
-    assert run(response_to_owner(OTHER)) == b""

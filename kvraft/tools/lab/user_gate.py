@@ -1,4 +1,4 @@
-"""Rejects all connections except those of one local user and of root: for `kvraft lab`.
+"""Admits only the lab's owner and root to its forwarded ports.
 
 Linux knows which user opened the other end of a local connection, and reports it over netlink.
 Connections from other machines are rejected, and so are IPv6 connections.
@@ -6,21 +6,11 @@ Connections from other machines are rejected, and so are IPv6 connections.
 
 from __future__ import annotations
 
-import asyncio
-import os
 import socket
 import struct
-from collections.abc import Callable
-from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from kvraft.errors import CallerError
-
-ProtocolFactory = Callable[[], asyncio.BaseProtocol]
-
-ONLY_USER_VARIABLE: Final = "KVRAFT_ONLY_USER"
-"""The environment variable with the only user id, besides root, that servers admit; set by a lab.
-"""
 
 _ROOT_UID: Final = 0
 # The `socket` module has no name for this netlink protocol; see sock_diag(7).
@@ -99,32 +89,3 @@ class UserGate:
         return (
             user if kind == SOCK_DIAG_BY_FAMILY and state in _PEER_OPEN_STATES and inode else None
         )
-
-
-def with_gate_if_configured(factory: ProtocolFactory) -> ProtocolFactory:
-    """Wrap `factory` in a `UserGate` if the variable `ONLY_USER_VARIABLE` is set."""
-    user = os.environ.get(ONLY_USER_VARIABLE)
-    return factory if user is None else with_gate(UserGate(int(user), open_netlink()), factory)
-
-
-def with_gate(gate: UserGate, factory: ProtocolFactory) -> ProtocolFactory:
-    """A factory whose protocols see only the connections that the gate lets in."""
-    return partial(_GateProtocol, gate, factory)
-
-
-class _GateProtocol(asyncio.Protocol):
-    """Hands admitted connections to the real protocol, and aborts the others."""
-
-    def __init__(self, gate: UserGate, factory: ProtocolFactory) -> None:
-        self._gate = gate
-        self._factory = factory
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # The transports of uvloop do not derive from `asyncio.Transport`.
-        transport = cast("asyncio.Transport", transport)
-        if self._gate.admits(transport.get_extra_info("socket")):
-            protocol = self._factory()
-            transport.set_protocol(protocol)
-            protocol.connection_made(transport)
-        else:
-            transport.abort()
