@@ -1,15 +1,6 @@
-# A daily backup of the cluster in kvraft.yaml. The newest KEEP files are retained.
-# `kubectl delete -k` also deletes this claim, and with it the backups.
+# A daily backup of the cluster in kvraft.yaml, to the claim in backup-claim.yaml. The newest KEEP
+# files are retained.
 
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: kvraft-backups
-spec:
-  accessModes: [ReadWriteOnce]
-  resources:
-    requests: {storage: 8Gi} # KEEP + 1 times the quotas of v2 and v3, and as much in reserve
----
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import yaml
 
 from kvraft.server.bootstrap import sizing
-from tests.system.packaging.files import KUBERNETES, pod_specs, spec_of
+from tests.system.packaging.files import KUBERNETES, manifests, pod_specs, spec_of
 
 
 def test_memory_limit_follows_the_sizing_rule() -> None:
@@ -29,3 +29,10 @@ def test_recovery_pod_mounts_only_one_claim() -> None:
     """A member's volume and that of the backups may be on different nodes."""
     (volume,) = yaml.safe_load((KUBERNETES / "recovery.yaml").read_text())["spec"]["volumes"]
     assert volume["persistentVolumeClaim"] == {"claimName": "data-kvraft-0"}
+
+
+def test_deleting_the_kustomization_deletes_no_volume() -> None:
+    assert not {"Namespace", "PersistentVolumeClaim"} & {one["kind"] for one in manifests()}
+    claim = yaml.safe_load((KUBERNETES / "backup-claim.yaml").read_text())
+    (volume,) = pod_specs()[1]["volumes"]
+    assert volume["persistentVolumeClaim"] == {"claimName": claim["metadata"]["name"]}

@@ -120,6 +120,7 @@ def installation(kubernetes: tuple[Shell, str]) -> Iterator[Installation]:
     shell.do(manual("kubectl create namespace"))
     try:
         shell.do(f"kubectl label namespace {NAME} pod-security.kubernetes.io/enforce=restricted")
+        shell.do(manual("kubectl create -n"))
         made.apply()
         made.members()
         made.do(f"{IN_FIRST_POD} etcdctl --endpoints {manual(SERVICE)} put color blue")

@@ -198,7 +198,8 @@ def test_our_manifests_are_valid_and_restricted(
         path = f"/{group}/{found['apiVersion']}/namespaces/store/{found['kind'].lower()}s"
         return server.retry("POST", f"{path}?fieldValidation=Strict&dryRun=All", found, status)
 
-    for found in [*manifests(), yaml.safe_load((KUBERNETES / "recovery.yaml").read_text())]:
+    others = (KUBERNETES / name for name in ("backup-claim.yaml", "recovery.yaml"))
+    for found in [*manifests(), *(yaml.safe_load(file.read_text()) for file in others)]:
         post(found, 201)
         assert "unknown field" in post({**found, "spec": {"typo": 1}}, 400)["message"]
     # Pod Security is enforced on pods, not on their templates. The StatefulSet adds the volume.
