@@ -41,7 +41,8 @@ def result_text(name, *arguments, values=SHOP):
         ("ls", ["/app/"], "[db db-old name web]"),
         ("ls", ["app"], "[]"),
         ("lsdir", ["/app"], "[db db-old web]"),
-        ("lsdir", ["/"], "[]"),
+        ("lsdir", ["/"], "[app apple]"),
+        ("ls", ["/"], "[top]"),
     ],
 )
 def test_key_functions_return_expected_values(name, arguments, text):
