@@ -44,7 +44,7 @@ def test_store_keys_are_joined_with_prefix(resource_prefix, global_prefix, key, 
 
 @pytest.mark.parametrize(
     ("text", "mode"),
-    [("0644", 0o644), ("0o600", 0o600), ("600", 0o130), ("", None), ("0x1ff", 0o777)],
+    [("0644", 0o644), ("0o600", 0o600), ("", None), ("0x1ff", 0o777)],
 )
 def test_mode_is_parsed_as_go_integer_literal(text, mode):
     assert read(f'mode = "{text}"').mode == mode
@@ -124,14 +124,19 @@ def test_errors_name_the_file(tmp_path):
         load(str(tmp_path / "none"), str(tmp_path), "")
 
 
-def test_decimal_mode_logs_warning(tmp_path, caplog):
+@pytest.mark.parametrize(
+    ("text", "mode"),
+    [
+        *((text, int(text, 8)) for text in ("700", "600", "644", "440", "400", "0420")),
+        *((str(mode), mode) for mode in (0o644, 0o600, 0o755, 0o640)),
+        ("0x1a4", 0o644),
+    ],
+)
+def test_a_mode_is_octal_unless_only_the_decimal_reading_is_plausible(text, mode, tmp_path, caplog):
     file = tmp_path / "a.toml"
-    for mode in ("0600", "600"):
-        file.write_text(f"[template]\n{MINIMAL}mode = '{mode}'")
-        load(str(file), str(tmp_path), "")
-    assert caplog.messages == [
-        f'{file}: mode = "600" is a decimal number, and means 0130; did you mean "0600"?'
-    ]
+    file.write_text(f"[template]\n{MINIMAL}mode = '{text}'")
+    assert load(str(file), str(tmp_path), "").mode == mode
+    assert not caplog.messages
 
 
 def test_unknown_settings_are_logged_with_suggestions(tmp_path, caplog):

@@ -1,6 +1,6 @@
 """Replays the recorded runs of confd 0.16.0 with kvraft-confd.
 
-The cases and the replayer are kept as they were recorded; ``replay_confd.py --help`` explains both.
+``replay_confd.py --help`` explains the cases. In `res.mode_without_leading_zero`, confd gave 0130.
 """
 
 from __future__ import annotations
