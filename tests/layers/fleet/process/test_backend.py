@@ -45,6 +45,16 @@ async def test_unit_is_loaded_started_stopped_and_unloaded(backend, tmp_path):
     assert not backend._supervised
 
 
+@pytest.mark.ci
+async def test_only_the_owner_may_read_the_files_of_a_unit(backend, tmp_path):
+    await backend.load("a.service", service("Environment=SECRET=hunter2", "ExecStart=/bin/true"))
+    await backend.start("a.service")
+    await at_rest(unit_in(tmp_path, "a.service"))
+    modes = {each.name: each.stat().st_mode & 0o777 for each in tmp_path.glob("units/a.service/*")}
+    assert modes.keys() >= {UNIT, PLAN, STATUS}
+    assert modes == dict.fromkeys(modes, 0o600)
+
+
 async def test_unsupported_unit_is_loaded_and_reports_the_reason(backend):
     with pytest.raises(BackendError, match="not found"):
         await backend.start("a.service")
