@@ -128,6 +128,26 @@ def test_run_prints_job_output_and_returns_its_exit_status(fleet, files, end, ma
     assert not fleet.units
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("values", "status", "code"),
+    [
+        (["23 24"], 24, 0),
+        (["24", "SIGHUP"], 24, 0),
+        (["TEMPFAIL"], 75, 0),
+        (["24"], 2, 2),
+        (["24", ""], 24, 24),
+        (["143"], 143, 143),
+    ],
+)
+def test_run_accepts_listed_statuses_unless_terminated(fleet, files, values, status, code):
+    options = "".join(f"SuccessExitStatus={value}\n" for value in values)
+    (files / "job.service").write_text(f"[Service]\nExecStart=/bin/job\n{options}")
+    fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
+    fleet.statuses["job.service"] = UnitStatus(f"Main PID: 7 (code=exited, status={status})", 3)
+    assert fleetctl(fleet, "run", "job").code == code
+
+
 def test_run_rejects_global_unit(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n[X-Fleet]\nGlobal=yes\n")
     result = fleetctl(fleet, "run", "job.service")
