@@ -299,13 +299,18 @@ def test_run_tells_the_move_of_an_earlier_job_from_a_stop(fleet, files, once, ta
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("status", ["", "Main PID: 7 (code=exited, status=0/SUCCESS)"])
-def test_run_warns_if_systemd_has_discarded_the_status(fleet, files, status):
-    (files / "job.service").write_text("[Unit]\nCollectMode=inactive-or-failed\n")
+@pytest.mark.parametrize("is_submitted", [False, True])
+@pytest.mark.parametrize(("mode", "code"), [("inactive-or-failed", 1), ("inactive", 0)])
+def test_run_rejects_a_job_whose_failure_systemd_discards(fleet, files, mode, code, is_submitted):
+    (files / "job.service").write_text(f"[Unit]\nCollectMode={mode}\n")
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
-    fleet.statuses["job.service"] = UnitStatus(status, 3)
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    if is_submitted:
+        fleetctl(fleet, "submit", "job")
+        (files / "job.service").unlink()
     result = fleetctl(fleet, "run", "job")
-    assert (result.code, "CollectMode" in result.err) == (0, not status)
+    assert (result.code, "remove CollectMode=" in result.err) == (code, bool(code))
+    assert any(unit.desired is DesiredState.LAUNCHED for unit in fleet.units.values()) != code
 
 
 @pytest.mark.ci
