@@ -114,17 +114,12 @@ def test_rejected_write_is_reported(tmp_path):
 
 
 def test_export_file_imports_nothing_and_suggests_import_json(start_member, tmp_path):
-    """etcdctl treats any JSON object as an empty snapshot; kvraftctl adds a hint."""
     path = tmp_path / "keys.json"
     head = ExportHeader("/", (), 1, 0.0, "2.3.8", "kvraftctl")
     path.write_bytes(b"".join(encode(head, [KeyRecord("/a", "1")])))
     ran = start_member().ctl("import", "--snap", str(path))
-    assert (ran.code, ran.out) == (
-        0,
-        f"starting to import snapshot {path} with 10 clients\nfinished importing 0 keys\n",
-    )
-    hint = f"hint: {path} is an export, not a snapshot: kvraftctl import-json {path}"
-    assert STAMP.sub("", ran.err).splitlines()[-1] == hint
+    assert (ran.code, ran.out) == (1, "")
+    assert ran.err == f"Error:  {path} is not a snapshot: an export; use kvraftctl import-json\n"
 
 
 def test_missing_hidden_directory_is_an_error(start_member, tmp_path):

@@ -73,9 +73,9 @@ def test_ttl_is_computed_from_the_expire_time(expires, ttl_s):
 
 
 @pytest.mark.parametrize("text", ["garbage", "", "[]", "{}", '{"Root": null}', '{"Root": []}'])
-def test_malformed_snapshot_is_treated_as_empty(text):
-    assert list(Snapshot(text.encode()).walk("/", NOW)) == [Directory("/")]
-    assert list(Snapshot(b"\xff\x00").walk("/", NOW)) == [Directory("/")]
+def test_malformed_snapshot_is_rejected(text):
+    with pytest.raises(ValueError, match=r"Expecting value|no Root"):
+        Snapshot(text.encode())
 
 
 def test_walk_handles_a_deeply_nested_tree():
