@@ -25,6 +25,7 @@ from tests.support.terminals import EVIL, SHOWN
     [
         (b"secret\n", "secret"),
         (b"secret", "secret"),
+        (b"\xef\xbb\xbfsecret\r\n", "secret"),
         (b"  two words \r\n", "two words"),
         (b"\n", ""),
         (b"", ""),

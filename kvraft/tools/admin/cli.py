@@ -71,7 +71,7 @@ def _read_password(user: str) -> str:
     line = sys.stdin.buffer.readline() if sys.stdin else b""
     if not line:
         raise DownloadFailed(f"cannot read the password for {user}: standard input is empty")
-    return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
+    return line.rstrip(b"\r\n").decode("utf-8-sig", "surrogateescape")
 
 
 def connection_settings(

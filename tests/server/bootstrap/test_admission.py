@@ -244,7 +244,7 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
             JoinError, match="the password is wrong, or the user does not have the root role"
         ):
             await _admit(cluster.url, flags=flags)
-        (tmp_path / "password").write_text("secret\n")
+        (tmp_path / "password").write_text("secret\r\n", "utf-8-sig")
         for url in (cluster.url, f"http://root@{cluster.host}"):
             assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
 
