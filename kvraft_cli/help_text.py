@@ -9,7 +9,16 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvraft.lib.cli.flags import BOOL, HELP, LIST, Command, Flag
-from kvraft_cli.table import GLOBAL_FLAGS, PROGRAM, SUMMARY, VERSION, Group
+from kvraft_cli.table import (
+    AUTH,
+    COMMANDS,
+    EXTRA_COMMANDS,
+    GLOBAL_FLAGS,
+    PROGRAM,
+    SUMMARY,
+    VERSION,
+    Group,
+)
 
 TAB_WIDTH: Final = 8
 INDENT: Final = "   "
@@ -17,7 +26,11 @@ HELP_COMMAND: Final = Command("help", "", "list the commands, or show the help o
 _HELP_LINE: Final = ("help, h", HELP_COMMAND.summary)
 
 
-def application_help(commands: Sequence[Command | Group]) -> str:
+def application_help() -> str:
+    commands = COMMANDS
+    if PROGRAM != "etcdctl":  # scripts may compare the list with etcdctl's
+        auth = (command._replace(name=f"{AUTH.name} {command.name}") for command in AUTH.extra)
+        commands = (*commands, *auth, *EXTRA_COMMANDS)
     return (
         f"NAME:\n{INDENT}{PROGRAM} - {SUMMARY}\n\n"
         f"USAGE:\n{INDENT}{PROGRAM} [global options] command [command options] [arguments...]\n"

@@ -23,8 +23,8 @@ class Group(NamedTuple):
     name: str
     summary: str
     commands: tuple[Command, ...]
-    # etcdctl lacks the `extra` commands. The help that scripts read must list the same commands as
-    # etcdctl's, so these are listed only on a terminal.
+    # etcdctl lacks the `extra` commands. A group's help equals etcdctl's, so it lists these
+    # only on a terminal.
     extra: tuple[Command, ...] = ()
 
 

@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from kvraft import __version__
 from kvraft.lib.cli.errors import (
     ApiError,
     ClusterUnavailable,
@@ -20,7 +19,6 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft_cli.hints import failure_hint
 from kvraft_cli.main import run
-from kvraft_cli.table import EXTRA_COMMANDS
 from tests.cli.conftest import Stream, kvraftctl, on_one_terminal
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, by_path, http_response
@@ -97,19 +95,11 @@ def test_long_hint_is_truncated():
     assert len(hint_for("put", "/k", "v" * 10_000)) < 500
 
 
-def test_hints_for_help_and_version_show_extra_commands_and_kvraft_version():
-    for words in ((), ("--help",), ("help",)):
-        text = hint_for(*words)
-        for command in EXTRA_COMMANDS:
-            assert re.search(rf"^   {command.name}\t+{command.summary}$", text, re.MULTILINE)
-    assert hint_for("--version") == f"kvraftctl version {__version__}\n"
-
-
 def test_hints_are_printed_first_if_stdout_is_piped():
-    ours = f"kvraftctl version {__version__}\n"
-    theirs = "etcdctl version 2.3.8\n"
-    assert on_one_terminal("--version") == theirs + ours
-    assert on_one_terminal("--version", piped=True) == ours + theirs
+    ours, theirs = hint_for("auth"), kvraftctl("auth").out
+    assert "setup" in ours
+    assert on_one_terminal("auth") == theirs + ours
+    assert on_one_terminal("auth", piped=True) == ours + theirs
 
 
 def test_hint_explains_rejected_credentials():

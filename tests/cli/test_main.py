@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from kvraft import __version__
 from kvraft.lib.cli.flags import parse
 from kvraft.testing.certificates import create_certificates
 from kvraft_cli import extra_command, main
@@ -166,12 +167,13 @@ def test_help_names_the_command_that_was_typed(name, shown):
         assert f"{shown} {words[0]} " in done.stdout
 
 
-APPLICATION = application_help(COMMANDS)
+APPLICATION = application_help()
 GET = command_help(next(command for command in COMMANDS if command.name == "get"))
 ENABLE = command_help(AUTH.commands[0], AUTH)
+VERSIONS = f"etcdctl version 2.3.8 (kvraft {__version__})\n"
 TEXTS = {
     "|help|h|--help|-h|--help get|help --help=0|--": APPLICATION,
-    "--version|-v|--version get /x|-v bogus|-version=true": "etcdctl version 2.3.8\n",
+    "--version|-v|--version get /x|-v bogus|-version=true": VERSIONS,
     "help get|h get|get -h|get --help|get /x -h|--debug help get": GET,
     "auth|auth -h|auth --help|auth help|auth h|auth -h enable": group_help(AUTH),
     "auth enable -h|auth help enable|auth h enable|auth enable --help": ENABLE,
@@ -204,6 +206,8 @@ def test_application_help_lists_commands_and_options_in_order():
     assert commands == [
         *"backup cluster-health mk mkdir rm rmdir get ls set setdir update updatedir".split(),
         *"watch exec-watch member import user role auth".split(),
+        *(f"auth {name}" for name in ("setup", "grant", "revoke", "remove")),
+        *(command.name for command in EXTRA_COMMANDS),
         "help, h",
         "",
     ]
@@ -332,12 +336,13 @@ def test_every_command_has_its_function_and_help(group, command):
     assert parse(command.flags, []).error is None
 
 
-def test_extra_commands_have_help_but_are_omitted_from_application_help():
+def test_extra_commands_have_help_but_are_not_listed_under_the_name_etcdctl(monkeypatch):
+    monkeypatch.setattr("kvraft_cli.help_text.PROGRAM", "etcdctl")
     for command in EXTRA_COMMANDS:
         helped = output_of(command.name, "--help")
         assert helped.startswith(f"usage: {PROGRAM} {command.name} ")
         assert output_of("help", command.name) == helped
-        assert f"   {command.name}\t" not in APPLICATION
+        assert f"   {command.name}\t" not in application_help()
         assert command.name not in {command.name for command in COMMANDS}
 
 
