@@ -172,6 +172,11 @@ def _reload_retried_late(original: Function, error: Any) -> Any:
     return 2 * delay_s if delay_s and isinstance(error, ReloadFailed) else delay_s
 
 
+@replaces(Updater, "_plan_retry")
+def _failed_reload_not_repeated(*_: object) -> None:
+    return None
+
+
 @replaces(ReloadMarker, "is_set")
 def _pending_reload_forgotten(marker: ReloadMarker) -> bool:
     return False
@@ -331,6 +336,12 @@ MUTANTS: Final = (
         "a pending reload is forgotten",
         "A reload that could not start after its file was replaced never runs.",
         _pending_reload_forgotten,
+        LayerRuns("confd", "last reloaded with", seeds=80),
+    ),
+    define(
+        "a failed reload is not repeated",
+        "Without `reload_retry`, a service whose reload failed once keeps its old file.",
+        _failed_reload_not_repeated,
         LayerRuns("confd", "last reloaded with", seeds=80),
     ),
 )  # fmt: skip

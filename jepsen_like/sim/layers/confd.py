@@ -2,11 +2,11 @@
 
 Readers must always find a complete file, never an older one than before, although local reads are
 stale. Each change must reach the file and its service within 5 s of the change or the last fault.
-The time of commands does not count, and a failed reload gives the service `reload_retry` more.
+The time of commands does not count, and a failed reload gives the service its retry's delay more.
 
 A restart or a lost connection changes nothing: a file is never replaced with the same content, and
-each replacement causes at most one reload that succeeds. Only `reload_retry` repeats a reload that
-has started.
+each replacement causes at most one reload that succeeds. Without `reload_retry`, a reload that has
+started is repeated at most three times, each after its delay, and never by a later process.
 
 The updater is blocking code, so virtual time advances whenever it calls into the simulation.
 """
@@ -53,6 +53,8 @@ COMMANDS_S: Final = (0.3, 0.3, 0.3, 2.0, 8.0)
 # A reload waits up to this long for other commands to start.
 START_S: Final = 0.3
 RETRIES_S: Final = (0.5, 2.0, 10.0, 30.0)  # `reload_retry` of the resource
+# These are the delays in docs/confd.md, for a resource without `reload_retry`.
+REPEATS_S: Final[Sequence[float]] = (10.0, 60.0, 300.0)
 # This is the limit in docs/guarantees.md.
 CURRENT_S: Final = 5.0
 
@@ -83,7 +85,10 @@ class ConfdSim:
         self._counted_s = 0.0
         self._fault_s = 0.0  # the last fault, by that clock
         self._changes_s = [0.0]  # each change up to `index`, by that clock
-        self._has_reload_failed = False
+        self._reload_delay_s = 0.0  # from the last failed reload to its retry
+        self._repeats_s = REPEATS_S  # those that remain for this file and process
+        self._earliest_repeat_s = 0.0
+        self._has_reload_started = False
         # Reads go through confd's own backend, whose client is this object.
         self._store = Store(["simulated"], cast(Any, None), plain=False)
         self._store._client_thread = cast(Any, SimpleNamespace(blocking=self))
@@ -137,6 +142,9 @@ class ConfdSim:
 
     def _die(self) -> None:
         self._run.log("the program dies")
+        if self._has_reload_started and not self.retry_s:
+            self._record_reload()
+        self._repeats_s = REPEATS_S
         raise Killed
 
     def _end_faults(self) -> None:
@@ -181,6 +189,8 @@ class ConfdSim:
             if text == self._file[1]:
                 self.problems.append(f"the file was replaced with the same content: {text!r}")
             self._file, self._needs_reload = (inode, text), True
+            self._repeats_s, self._earliest_repeat_s = REPEATS_S, 0.0
+            self._has_reload_started = False
         if text not in self._indexes:
             self.problems.append(f"the file is incomplete: {text!r}")
         elif newer := [index for index in self._indexes[text] if index >= self._shown]:
@@ -190,7 +200,7 @@ class ConfdSim:
 
     @property
     def _reload_limit_s(self) -> float:
-        return CURRENT_S + ((self.retry_s or 0.0) if self._has_reload_failed else 0.0)
+        return CURRENT_S + self._reload_delay_s
 
     def _due_index(self, limit_s: float) -> int:
         """The latest change whose deadline has passed; 0 if a fault has postponed all deadlines."""
@@ -261,24 +271,32 @@ class ConfdSim:
         self, text: str, dest: str, timeout_s: float | None, on_start: Callable[[], object] | None
     ) -> None:
         self.pass_time(self._run.rng.uniform(0, START_S))
-        if not self._needs_reload:
+        if not self._needs_reload or now() < self._earliest_repeat_s:
             self.problems.append(f"a needless reload at {now():.1f}")
         if on_start:
             on_start()
         if self.faulty and self._run.rng.random() < 0.1:
             self._run.log("the reload cannot be started")
-            self._fault_s, self._has_reload_failed = self._counted_s, True
+            self._fault_s, self._reload_delay_s = self._counted_s, self.retry_s or 0.0
+            self._has_reload_started = False
             raise CommandNotStarted("out of processes")
-        if not self.retry_s:
-            # Without `reload_retry`, a reload that has started counts even if it fails.
-            self._record_reload()
+        self._has_reload_started = True
         try:
             self._command("reload")
         except CommandError:
-            self._has_reload_failed = True
+            self._expect_retry()
             raise
-        self._has_reload_failed = False
+        self._reload_delay_s = 0.0
         self._record_reload()
+
+    def _expect_retry(self) -> None:
+        if self.retry_s:
+            self._reload_delay_s = self.retry_s
+        elif self._repeats_s:
+            self._reload_delay_s, self._repeats_s = self._repeats_s[0], self._repeats_s[1:]
+            self._earliest_repeat_s = now() + self._reload_delay_s
+        else:
+            self._record_reload()
 
     def _record_reload(self) -> None:
         self._reloaded_with, self._needs_reload = self._dest.read_text(), False
@@ -336,7 +354,7 @@ async def execute(run: LayerRun) -> list[str]:
 
 def _run_program(sim: ConfdSim, resource: Resource) -> bool:
     """Run confd; return False if it was killed."""
-    updater = Updater(sim, None, cast(Commands, sim), RunSettings())
+    updater = Updater(sim, None, cast(Commands, sim), RunSettings(clock=now))
     try:
         GroupWatcher(sim, updater, (resource,), NeverStopped(sim), now).run()
     except Killed:

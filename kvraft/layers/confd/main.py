@@ -10,6 +10,7 @@ import os
 import select
 import signal
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -131,8 +132,9 @@ def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
         if options.explain:
             return _explain(options, backend)
         show = _print_diff if options.diff else None
+        clock = time.monotonic if child or options.watch else None
         run_settings = RunSettings(
-            options.noop, options.sync_only, options.keep_stage_file, show, child
+            options.noop, options.sync_only, options.keep_stage_file, show, child, clock
         )
         updater = Updater(backend, lock, commands, run_settings)
         if options.onetime:

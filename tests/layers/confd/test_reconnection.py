@@ -93,7 +93,7 @@ class ScriptedStore(FakeStore):
     ("settings", "retry_s"),
     [
         ({}, None),
-        pytest.param({"reload_cmd": "false"}, None, marks=pytest.mark.ci),
+        pytest.param({"reload_cmd": "false"}, 10, marks=pytest.mark.ci),
         pytest.param({"reload_cmd": "false", "reload_retry_s": 60}, 60, marks=pytest.mark.ci),
     ],
 )

@@ -9,7 +9,7 @@ import pytest
 
 from kvraft.client.errors import LockLost
 from kvraft.errors import KvraftError
-from kvraft.layers.confd.commands import Commands
+from kvraft.layers.confd.commands import CommandError, Commands
 from kvraft.layers.confd.errors import RETRY_S, ReloadFailed
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.staged_file import ReloadMarker
@@ -84,7 +84,7 @@ def test_sync_only_runs_no_command(tmp_path):
 
 
 @pytest.mark.ci
-def test_failed_reload_is_retried_only_with_reload_retry(tmp_path):
+def test_a_later_process_retries_a_failed_reload_only_with_reload_retry(tmp_path):
     good, log = tmp_path / "good", tmp_path / "log"
     command = f"echo >> {log}; test -e {good}"
     config = resource(tmp_path, reload_cmd=command)
@@ -104,6 +104,65 @@ def test_failed_reload_is_retried_only_with_reload_retry(tmp_path):
     make(config)
     assert log.read_text() == "\n" * 4
     assert names(tmp_path) == ["a.tmpl", "good", "log", "out"]
+
+
+class FailingService:
+    """One process, whose reloads fail until `works` is set."""
+
+    def __init__(self, directory, template='{{getv "/a"}}', *, watches):
+        self.now_s, self.reloads, self.works = 0.0, 0, False
+        self.store = FakeStore({"/a": "new"})
+        self._config = resource(directory, template, reload_cmd="reload")
+        settings = RunSettings(clock=(lambda: self.now_s) if watches else None)
+        self._updater = Updater(self.store, None, self, settings)
+
+    def reload(self, command, dest, timeout_s, on_start):
+        on_start()
+        self.reloads += 1
+        if not self.works:
+            raise CommandError("exit status 1")
+
+    def run(self, after_s=0):
+        """Returns the delay of the next repeat, or "done" after a run without errors."""
+        self.now_s += after_s
+        try:
+            self._updater.make((self._config,), [self.store.read(["/a"])])
+        except ReloadFailed as error:
+            return error.retry_s
+        return "done"
+
+
+def test_a_failed_reload_is_repeated_at_three_intervals_for_each_change(tmp_path):
+    service = FailingService(tmp_path, watches=False)
+    for value in ("first", "second"):
+        service.store.set("/a", value)
+        assert [service.run() for _ in range(5)] == [10, 60, 300, None, "done"]
+    assert service.reloads == 8
+
+
+def test_repeats_end_with_a_success_and_begin_anew_with_a_change(tmp_path):
+    service = FailingService(tmp_path, watches=True)
+    assert [service.run(), service.run(10)] == [10, 60]
+    service.store.set("/a", "newer")
+    assert service.run(1) == 10
+    service.works = True
+    assert [service.run(10), service.run(1000)] == ["done", "done"]
+    assert service.reloads == 4
+
+
+def test_keys_that_leave_the_file_unchanged_do_not_move_the_repeats(tmp_path):
+    service = FailingService(tmp_path, watches=True)
+    delays_s = []
+    for after_s in (0, 1, 1, 8, 59, 1, 300, 1):
+        service.store.set("/a/unused", str(service.now_s))
+        delays_s.append(service.run(after_s))
+    assert delays_s == [10, 9, 8, 60, 1, 300, None, "done"]
+    assert service.reloads == 4
+
+
+def test_repeats_end_although_the_file_differs_at_each_run(tmp_path):
+    service = FailingService(tmp_path, "{{datetime.UnixNano}}", watches=True)
+    assert [service.run(after_s) for after_s in (0, 10, 60, 300)] == [10, 60, 300, None]
 
 
 @pytest.mark.ci
