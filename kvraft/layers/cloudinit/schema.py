@@ -36,7 +36,8 @@ _INTEGER: Final = Field(INT)
 _SECONDS: Final = Field(FLOAT)
 _BOOLEAN: Final = Field(BOOL)
 _ANYTHING: Final = Field("")
-PERMISSIONS: Final = re.compile(r"0?[0-7]{3,4}", re.ASCII)
+# An octal mode, or a decimal one such as 384 for 0600.
+PERMISSIONS: Final = re.compile(r"0?[0-7]{3,4}|[2-4]\d\d|50\d", re.ASCII)
 _FILE_NAME: Final = Field(TEXT, re.compile("[^/\0]+"))
 
 

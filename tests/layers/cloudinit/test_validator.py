@@ -58,11 +58,10 @@ HEADER = "#cloud-config\n"
             "5: error: this line is indented with a tab; use spaces",
         ),
         (
-            "write_files:\n- {path: /a, permissions: 416}\n- {path: /a, permissions: 0640}\n",
+            "write_files:\n- {path: /a, permissions: '416'}\n- {path: /a, permissions: 0640}\n",
             (
                 "3: warning: permissions 416 are r----xrw-: other users have more access than the "
-                "owner; "
-                "if 416 is meant as a decimal number, write '0640'"
+                "owner"
             ),
         ),
         ('write_files:\n- path: "/a\\0"\n', "3: error: invalid value /a\0"),
