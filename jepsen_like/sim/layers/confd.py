@@ -55,6 +55,8 @@ START_S: Final = 0.3
 RETRIES_S: Final = (0.5, 2.0, 10.0, 30.0)  # `reload_retry` of the resource
 # These are the delays in docs/confd.md, for a resource without `reload_retry`.
 REPEATS_S: Final[Sequence[float]] = (10.0, 60.0, 300.0)
+# After the other faults, this many reloads of a last change fail, so no later change hides them.
+LAST_FAILURES: Final = (0,) * 10 + (1, 1, 1, 2, 4)
 # This is the limit in docs/guarantees.md.
 CURRENT_S: Final = 5.0
 
@@ -89,6 +91,7 @@ class ConfdSim:
         self._repeats_s = REPEATS_S  # those that remain for this file and process
         self._earliest_repeat_s = 0.0
         self._has_reload_started = False
+        self._last_failures = 0
         # Reads go through confd's own backend, whose client is this object.
         self._store = Store(["simulated"], cast(Any, None), plain=False)
         self._store._client_thread = cast(Any, SimpleNamespace(blocking=self))
@@ -151,6 +154,9 @@ class ConfdSim:
         self.faulty = False
         self._outage_until_s = 0.0
         self._run.log("all is well")
+        self._last_failures = self._run.rng.choice(LAST_FAILURES)
+        if self._last_failures:
+            self._change()
 
     def change_during_absence(self) -> None:
         """Perhaps change keys while confd does not run."""
@@ -306,7 +312,9 @@ class ConfdSim:
     def _command(self, what: str) -> None:
         self.calls.append(f"{what} {now():.3f}")
         self.pass_time(self._run.rng.uniform(0, self._command_s), is_command=True)
-        if self.faulty and self._run.rng.random() < 0.1:
+        must_fail = what == "reload" and self._last_failures > 0
+        self._last_failures -= must_fail
+        if must_fail or (self.faulty and self._run.rng.random() < 0.1):
             self._run.log(f"the {what} fails")
             self._fault_s = self._counted_s
             raise CommandError("exit status 1")
