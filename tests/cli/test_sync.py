@@ -9,9 +9,10 @@ from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
 from kvraft.embedded.sync import SyncNode
+from kvraft.lib.http.message import basic_auth
 from kvraft_cli.mirror.engine import Mirror
 from tests.cli.conftest import interrupt, kvraftctl
-from tests.support.loops import until
+from tests.support.scripted import Stub, http_response
 from tests.support.sockets import closed_url, free_ports
 
 
@@ -226,6 +227,7 @@ def test_sync_reports_users_and_roles_missing_at_the_target(source, target):
         assert "not copied: role web, user alice; recreate " in ran.out
         assert (ran.code, "safe to switch" in ran.out) == (0, False)
     assert "not compared: role web, user alice; " in kvraftctl("diff", source.url, target.url).err
+    source.client.auth.add_role("guest", read=["/*"])
     source.client.auth.enable()
     ran = kvraftctl("sync", "--once", source.url, target.url)
     assert "not copied: authentication is enabled at the source; " in ran.out
@@ -325,8 +327,8 @@ def test_key_above_the_prefix_is_kept_and_reported(source, target):
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(("name", "terminal"), [("old", False), ("old", True), ("new", False)])
-def test_source_that_restarts_empty_is_followed_with_a_warning(target, monkeypatch, name, terminal):
+@pytest.mark.parametrize("name", ["old", "new"])
+def test_source_that_restarts_empty_ends_the_sync_and_deletes_nothing(target, monkeypatch, name):
     """Under a new name, the source also has a new cluster ID."""
     url = f"http://127.0.0.1:{free_ports(1)[0]}"
     running = ExitStack()
@@ -337,21 +339,18 @@ def test_source_that_restarts_empty_is_followed_with_a_warning(target, monkeypat
 
     async def restart_and_wait(mirror, _seconds):
         await asyncio.to_thread(restart)
-        await until(lambda: mirror.status.removals)
+        await wait_idle(mirror, 60)
 
-    monkeypatch.setenv("TERM", "xterm")
+    wait_idle = Mirror.wait_idle
     monkeypatch.setattr(Mirror, "wait_idle", restart_and_wait)
     with running:
         node = running.enter_context(SyncNode(name="old", client_url=url))
         # The index must exceed that of a new store, which makes a few writes of its own.
         for number in range(10):
             node.set("/a", str(number))
-        ran = kvraftctl("sync", url, target.url, terminal=terminal)
-    assert (ran.code, target.keys()) == (0, {})
-    progress, _, summary = ran.out.partition("done: ")
-    assert (progress if terminal else ran.err).count("the source has lost data") == 1
-    assert "the source has lost data" in summary
-    assert "safe to switch" not in summary
+        ran = kvraftctl("sync", url, target.url)
+    assert (ran.code, target.keys()) == (2, {"/a": "9"})
+    assert "the source has lost data or was replaced" in ran.err
 
 
 @pytest.mark.ci
@@ -364,3 +363,34 @@ def test_merge_warns_that_extra_keys_expire_with_their_directory(source, target)
         ran = kvraftctl(*words, mode)
         assert (ran.code, ran.err.count("\n")) == (0, 1)
         assert "the directory /app gets the source's TTL" in ran.err
+
+
+def test_a_queue_that_new_keys_would_overtake_is_not_safe_to_switch(source, target):
+    source.client.set("/jobs/00000000000000005000", "job")
+    source.client.set("/done/00000000000000000001", "job")
+    ran = kvraftctl("sync", "--once", source.url, target.url)
+    assert (ran.code, "safe to switch" in ran.out) == (0, False)
+    assert "not copied: the order of the queue /jobs:" in ran.out
+    assert "queue /done" not in ran.out
+
+
+@pytest.mark.parametrize("command", ["sync", "diff"])
+@pytest.mark.parametrize(
+    ("endpoints", "words", "is_sent"),
+    [
+        ("https://new:2379", [], False),
+        ("https://new:2379", ["--username", "root"], False),
+        ("https://new:2379", ["--username", "root:secret"], True),
+        ("http://new:2379", [], True),
+    ],
+)
+def test_the_password_of_an_https_cluster_is_not_sent_over_http(
+    monkeypatch, command, endpoints, words, is_sent
+):
+    for name, value in {"ENDPOINTS": endpoints, "USER": "root", "PASSWORD": "secret"}.items():
+        monkeypatch.setenv(f"ETCDCTL_{name}", value)
+    with Stub(lambda _: http_response(404)) as old, Stub(lambda _: http_response(404)) as new:
+        assert kvraftctl(*words, command, old.url, new.url).code == 2
+    sent = {request.headers.get("Authorization") for request in (*old.seen, *new.seen)}
+    assert sent
+    assert (basic_auth("root:secret") in sent) is is_sent

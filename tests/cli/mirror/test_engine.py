@@ -13,7 +13,7 @@ from kvraft.client.errors import DidNotHappen, EtcdError, KeyNotFound, OutcomeUn
 from kvraft.core.store.request import Op
 from kvraft.core.store.request import Request as StoreRequest
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.engine import Mirror, MirrorSettings
+from kvraft_cli.mirror.engine import Mirror, MirrorSettings, SourceLostData
 from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
 from tests.cli.mirror.server import Server
 from tests.support.loops import TIMEOUT_S
@@ -392,14 +392,12 @@ async def ignore_errors(change):
         pass
 
 
-async def test_check_forgets_the_index_of_a_source_that_has_lost_data(pair):
+async def test_check_stops_at_a_source_whose_index_went_back(pair):
     async with pair.live():
         (root,) = pair.mirror._roots
-        # Events up to this index would be dropped as duplicates.
         root.index += 1000
-        await pair.mirror.check()
-        assert root.index == await pair.mirror.source_index()
-        assert "its index went back" in pair.mirror.status.data_loss
+        with pytest.raises(SourceLostData, match="its index went back"):
+            await pair.mirror.check()
 
 
 async def test_deletion_that_overtakes_a_read_is_not_data_loss(pair):
@@ -416,7 +414,7 @@ async def test_deletion_that_overtakes_a_read_is_not_data_loss(pair):
     async with pair.live():
         pair.mirror._read = read_then_delete
         await pair.mirror.check()
-    assert pair.mirror.status.data_loss == ""
+        assert pair.mirror.failed is None
 
 
 async def test_copy_continues_once_a_file_above_the_root_is_removed(pair):
