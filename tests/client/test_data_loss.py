@@ -73,3 +73,18 @@ async def test_mapping_follows_a_store_that_has_caught_up():
             await until(lambda: any(watch.problem for watch in client._watches))
             cluster.faults = Faults()
             await until(lambda: mapping["a"] == 2)
+
+
+@VIRTUAL
+@pytest.mark.parametrize("value", ["short", "long" * 100])
+async def test_an_immediate_release_leaves_the_successors_key(value):
+    keys = FakeKeys()
+    old, new = (Election(keys, "x", value, ttl=TTL, clock=now) for _ in "ab")
+    await old.campaign()
+    wipe(keys)
+    await new.campaign()
+    assert old.key == new.key
+    await old.resign()
+    assert new.key in keys.keys()
+    await new.resign()
+    assert not keys.keys()

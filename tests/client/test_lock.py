@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import itertools
 
 import pytest
@@ -77,9 +78,9 @@ async def test_rejected_acquire_raises_and_leaves_no_key() -> None:
 @VIRTUAL
 async def test_cancellation_while_leaving_the_queue_leaves_no_key() -> None:
     class Slow(FakeKeys):
-        async def delete(self, key: str, **options: bool) -> object:
+        async def compare_and_delete(self, key: str, **options: str) -> object:
             await asyncio.sleep(1)
-            return await super().delete(key, **options)
+            return await super().compare_and_delete(key, **options)
 
     keys = Slow()
     async with lock_on(keys) as held:
@@ -367,3 +368,11 @@ async def test_key_whose_deletion_is_in_flight_is_not_used_again() -> None:
     await acquiring
     assert lock.key != first
     assert keys.keys() == [lock.key]
+
+
+@VIRTUAL
+async def test_an_enum_names_the_lock_of_its_value() -> None:
+    names = enum.Enum("Names", {"X": "x"}, type=str)
+    keys = FakeKeys()
+    async with lock_on(keys):
+        assert not await Lock(keys, names.X, ttl=TTL, clock=now).try_acquire()
