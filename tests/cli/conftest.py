@@ -10,12 +10,17 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import NamedTuple
+from urllib.parse import urlencode
 
 import pytest
 
+from kvraft.client.codec import FORM
 from kvraft.client.sync import SyncClient
 from kvraft.embedded.sync import SyncNode
+from kvraft.lib.cli.http import Transport
+from kvraft.lib.cli.url import parse_url
 from kvraft_cli import main
+from tests.support.kvraftctl import no_tls
 
 
 class Ran(NamedTuple):
@@ -71,6 +76,16 @@ class Member(NamedTuple):
     def ctl(self, *words: str, typed: bytes = b"", terminal: bool = False) -> Ran:
         """Run one command on this server."""
         return kvraftctl("--endpoints", self.url, *words, typed=typed, terminal=terminal)
+
+    def set_bytes(self, key: str, value: bytes) -> None:
+        """Store a value that our clients reject."""
+        form = urlencode({"value": value}).encode()
+        Transport(no_tls).exchange(
+            "PUT",
+            parse_url(f"{self.url}/v2/keys{key}"),
+            headers=[("Content-Type", FORM), ("Connection", "close")],
+            body=form,
+        )
 
     def keys(self, key: str = "/") -> dict[str, str | None]:
         """All keys with their values; None for directories."""

@@ -53,8 +53,8 @@ def test_prefix_missing_on_both_sides_is_an_error(source):
 
 
 def test_diff_reports_that_invalid_utf8_is_not_compared(source, target):
-    source.client.set("/bytes", b"\xff")
-    target.client.set("/bytes", b"\xfe")
+    source.set_bytes("/bytes", b"\xff")
+    target.set_bytes("/bytes", b"\xfe")
     words = ("diff", "--prefix", "/bytes", source.url, target.url)
     ran = kvraftctl(*words)
     assert (ran.code, ran.out) == (0, "")

@@ -128,7 +128,7 @@ def test_progress_bar_is_erased_before_the_keys_are_printed(source):
 
 
 def test_export_warns_about_invalid_utf8(source):
-    source.client.set("/bytes", b"\xff")
+    source.set_bytes("/bytes", b"\xff")
     ran = source.ctl("export")
     assert "warning: 1 key with invalid UTF-8" in ran.err
     assert "(first: /bytes)" in ran.err

@@ -11,6 +11,7 @@ import pytest_asyncio
 
 from jepsen_like.cluster.members import Cluster
 from kvraft import Client, Resync, WatchEvent
+from kvraft.client import requests
 from kvraft.client.auth import RoleRecord, UserRecord
 from kvraft.client.errors import (
     AuthError,
@@ -200,10 +201,8 @@ async def test_special_characters_in_keys_and_values_round_trip(
     await client.compare_and_delete(key, prev_value="y")
 
 
-async def test_non_utf8_value_is_stored_and_read_with_replacement_characters(
-    client: Client, root: str
-) -> None:
-    await client.set(f"{root}/b", b"\xff\xfe ok")
+async def test_non_utf8_value_of_another_client_can_be_compared(client: Client, root: str) -> None:
+    await client._perform(requests.put(f"{root}/b", value="")._replace(body=b"value=%FF%FE+ok"))
     assert (await client.get(f"{root}/b")).value == "\ufffd\ufffd ok"
     await client.compare_and_delete(f"{root}/b", prev_value=b"\xff\xfe ok")
 

@@ -16,7 +16,8 @@ NAMES = st.text(st.characters(codec="utf-8", exclude_characters="/"), min_size=1
 KEYS = st.lists(NAMES.filter(lambda name: name not in (".", "..")), max_size=5).map(
     lambda parts: "/" + "/".join(parts)
 )
-VALUES = st.one_of(st.text(st.characters(codec="utf-8")), st.binary())
+TEXTS = st.text(st.characters(codec="utf-8"))
+VALUES = st.one_of(TEXTS, TEXTS.map(str.encode))
 
 
 def fields(request: requests.Request) -> dict[bytes, bytes]:
@@ -78,7 +79,12 @@ def test_bytes_key_raises_type_error() -> None:
 
 def test_surrogate_escapes_are_sent_as_raw_bytes() -> None:
     assert requests.get("/a\udcff").target == "/v2/keys/a%FF"
-    assert fields(requests.put("/a", value="\udcff")) == {b"value": b"\xff"}
+
+
+@pytest.mark.parametrize("value", ["\udcff", b"\x80\x04pickle"])
+def test_a_value_that_could_not_be_read_back_is_rejected(value: str | bytes) -> None:
+    with pytest.raises(ValueError, match="UTF-8"):
+        requests.put("/a", value=value)
 
 
 @pytest.mark.parametrize("ttl", [-1, 1.5, "3", True])

@@ -62,7 +62,7 @@ async def test_client_watch_yields_the_same_events_as_a_direct_watch() -> None:
         start = node.etcd_index
         await node.set("/a/1", "x", ttl=50)
         await node.compare_and_swap("/a/1", "y", prev_value="x")
-        await node.create_in_order("/a", b"\xff")
+        await node.create_in_order("/a", "é".encode())
         await node.make_dir("/a/d")
         await node.delete("/a/1")
         await node.delete_dir("/a", recursive=True)
