@@ -1,4 +1,4 @@
-"""Old forms of headers, which all clients accept."""
+"""The parser of responses, which all clients share."""
 
 from contextlib import closing
 
@@ -20,3 +20,12 @@ def test_folded_headers_are_parsed_at_any_split_point(end):
                 reader.feed(piece)
             assert reader.complete
             assert (reader.fields[0], reader.take_body()) == ((b"X", b"a b c"), BODY)
+
+
+def test_an_exit_from_a_signal_handler_passes_through_the_parser():
+    class Interrupted(ResponseParser):
+        def on_body(self, data):
+            raise SystemExit(7)
+
+    with closing(Interrupted()) as reader, pytest.raises(SystemExit):
+        reader.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")
