@@ -110,6 +110,9 @@ class Fault:
         return probes.missing(*self.config.needs(), *self.needs)
 
 
+WITH_KVRAFTCTL: Final = ("kvraftctl", "register")
+"""Workloads: processes of the command, beside enough load to judge the recovery."""
+
 ROWS: Final[dict[int, tuple[str, str]]] = {
     1: ("members killed: one, leader, majority, all", "simulator"),
     2: ("killed between two steps of an operation", "simulator"),

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
 from jepsen_like.cluster.config import ClusterConfig, NetworkMode
 from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Fault, FaultContext
+from jepsen_like.faults.fault import WITH_KVRAFTCTL, Fault, FaultContext
 from jepsen_like.faults.processes import names
 
 CONFIG: Final = ClusterConfig(network=NetworkMode.NAMESPACES)
@@ -158,5 +159,9 @@ FAULTS: Final = (
     _partition("one-way partition, inbound", deaf),
     _partition("one-way partition, outbound", mute),
     _partition("partition clients", no_clients),
+    replace(
+        _partition("isolate the leader under kvraftctl", leader_alone),
+        config=CONFIG._replace(workloads=WITH_KVRAFTCTL),
+    ),
     Fault("flapping partition", 14, flap, 3, CONFIG),
 )

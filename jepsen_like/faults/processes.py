@@ -16,7 +16,7 @@ from jepsen_like.base import Violation
 from jepsen_like.cluster.config import ClusterConfig
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Fault, FaultContext, Inject
+from jepsen_like.faults.fault import WITH_KVRAFTCTL, Fault, FaultContext, Inject
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 PENDING_SHARE: Final = 10 / 11  # kills are 10 times more likely during a write
@@ -231,6 +231,7 @@ FAULTS: Final = (
     Fault("kill one repeatedly", 3, _kill_again),
     Fault("pause one", 4, _pause_one),
     Fault("pause the leader", 4, _pause_leader, 3),
+    Fault("pause under kvraftctl", 4, _pause_leader, 3, ClusterConfig(workloads=WITH_KVRAFTCTL)),
     Fault("pause a majority", 4, on(majority, pause), 3),
     ANYTHING,
     Fault(

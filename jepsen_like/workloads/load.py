@@ -17,6 +17,7 @@ from jepsen_like.workloads.counter import Counter
 from jepsen_like.workloads.flannel import FlannelPackets
 from jepsen_like.workloads.fleet import FleetUnits
 from jepsen_like.workloads.keys import Keys
+from jepsen_like.workloads.kvraftctl import command_registers
 from jepsen_like.workloads.lock import Lock
 from jepsen_like.workloads.membership import Membership
 from jepsen_like.workloads.queue import Queue
@@ -47,6 +48,7 @@ DAEMON_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
 }
 FAULT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "consumers": Consumers,
+    "kvraftctl": command_registers,
     "steady": Steady,
 }
 V3: Final = "v3"
@@ -63,10 +65,11 @@ SHARES: Final = {
     "membership": 1,
     "confd": 10,
     "consumers": 25,
+    "kvraftctl": 2,
     "steady": 25,
     V3: 25,
 }
-CLIENTS: Final = {"keys": 8, "register": 5, "consumers": 8}
+CLIENTS: Final = {"keys": 8, "register": 5, "kvraftctl": 5, "consumers": 8}
 """Clients per workload; unlisted workloads have `DEFAULT_CLIENTS`."""
 DEFAULT_CLIENTS: Final = 4
 DEFAULT: Final = tuple(CLIENT_WORKLOADS)

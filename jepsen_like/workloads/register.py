@@ -47,8 +47,8 @@ class Slot:
 
 
 class Register(ClientWorkload):
-    def __init__(self, context: Context) -> None:
-        super().__init__(context, clients_of(context, CLIENTS), self._act)
+    def __init__(self, context: Context, kind: type[Client] = Client) -> None:
+        super().__init__(context, clients_of(context, CLIENTS, kind), self._act)
         self._slots = [Slot(context.root, number) for number in range(KEYS)]
 
     async def finish(self) -> None:

@@ -102,10 +102,10 @@ class Pace:
         self._next_s = max(self._next_s + step_s, now_s)
 
 
-def clients_of(context: Context, most: int) -> list[Client]:
+def clients_of(context: Context, most: int, kind: type[Client] = Client) -> list[Client]:
     """The clients of a workload: as many as it is given, but not more than `most`."""
     return [
-        Client(context.cluster, context.recorder, context.rng, context.timeout_s)
+        kind(context.cluster, context.recorder, context.rng, context.timeout_s)
         for _ in range(min(most, max(1, context.clients)))
     ]
 

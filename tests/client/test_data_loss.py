@@ -85,6 +85,6 @@ async def test_an_immediate_release_leaves_the_successors_key(value):
     await new.campaign()
     assert old.key == new.key
     await old.resign()
-    assert new.key in keys.keys()
+    assert keys.keys() == [new.key]
     await new.resign()
     assert not keys.keys()
