@@ -8,6 +8,7 @@ import pytest
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim.config import (
+    ELECTION,
     FAULTS,
     OBSERVER_FAULTS,
     SUSPEND_FAULTS,
@@ -27,7 +28,9 @@ POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 
 
 def test_every_fault_can_be_drawn_and_every_heal_has_its_fault() -> None:
-    assert {*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS, *WIPE_FAULTS, TRANSFER} == set(DRAWS)
+    assert {*FAULTS, *OBSERVER_FAULTS, *SUSPEND_FAULTS, *WIPE_FAULTS, TRANSFER, ELECTION} == set(
+        DRAWS
+    )
     ends = {name.removeprefix("heal ") for name in ACTIONS if name.startswith("heal ")}
     assert ends <= set(ACTIONS)
 

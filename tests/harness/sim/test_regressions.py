@@ -66,7 +66,7 @@ FOUND = (
         "with every restart log time fell behind by as long as a stamp took to be committed",
         SimConfig(
             tick_ms=29, election_ticks=9, snapshot_count=100, segment_bytes=4096,
-            settings=((False, False),), max_append_bytes=300, max_inflight_appends=2, clients=4,
+            check_quorum=False, max_append_bytes=300, max_inflight_appends=2, clients=4,
             think_ms=20, request_timeout_ms=5542,
             faults=(
                 "partition", "isolate leader", "bridge partition", "message reordering",

@@ -139,7 +139,7 @@ def test_a_member_that_serves_no_client_is_a_failure(monkeypatch: pytest.MonkeyP
     original = Replica.read_barrier
 
     def read_barrier(replica: Replica, done: Barrier) -> None:
-        if replica.core.member_id != 2:
+        if replica.core.member_id != 2 or not replica.readiness.accepting():
             original(replica, done)
 
     monkeypatch.setattr(Replica, "read_barrier", read_barrier)

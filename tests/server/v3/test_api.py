@@ -57,6 +57,7 @@ async def test_v3_takes_effect_once_the_last_member_has_the_flag(tmp_path, caplo
             await until(
                 lambda: ", or remove them with `kvraftctl member remove`: m2" in caplog.text
             )
+            await until(first.member.accepting)
             assert await probe(first, "/readyz?exclude=linearizable_read") == (200, "ok\n")
             await last.stop()
             await last.start()

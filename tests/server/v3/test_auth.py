@@ -326,15 +326,14 @@ async def assert_administrator(client, credentials):
 
 
 @pytest.mark.ci
-async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path, caplog):
+async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path):
     async with serving(tmp_path) as [client]:
         assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
         await protect(client)
         await assert_not_administrators(client, None, b"app:secret", b"root:x", b"root:other")
-        for path in ("/v2/members", "/v2/auth/enable", "/v2/keys/"):
-            assert await status_as(client, None, "GET", path) == 200
+        for path, status in (("/v2/members", 200), ("/v2/auth/enable", 200), ("/v2/keys/", 401)):
+            assert await status_as(client, None, "GET", path) == status
         await assert_administrator(client, b"root:secret")
-        await until(lambda: "auth is enabled for the v3 API only" in caplog.text)
 
 
 @pytest.mark.ci

@@ -221,7 +221,8 @@ async def test_stale_observer_renews_a_lease_that_a_new_grant_permits(tmp_path):
 @pytest.mark.parametrize("is_sent", [False, True])
 async def test_an_observer_tries_another_member_only_if_that_is_safe(is_sent, tmp_path):
     async def drop(reader, writer):
-        await reader.readline()
+        if b"cluster-check" in await reader.readuntil(b"\r\n\r\n"):
+            writer.write(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
         writer.close()
 
     async with await asyncio.start_server(drop, "127.0.0.1", 0, start_serving=is_sent) as broken:

@@ -191,11 +191,8 @@ async def test_new_member_serves_no_keys_while_its_peer_is_in_another_cluster():
     shared = {"initial_cluster": urls, "tick_ms": 20, "client_url": "http://127.0.0.1:0"}
     async with kvraft.Node(name="a", peer_url=urls["a"], **shared) as node:
         member, keys = node.running_member.member, node.client_url + "/v2/keys/"
-        async with aiohttp.request("GET", keys) as response:
-            assert response.status == 200
-
         async with kvraft.Node(name="b", peer_url=urls["b"]):
-            await until(lambda: member.rejection_reason)
+            await until(lambda: member.rejection_reason == WRONG_CLUSTER)
         assert not member.accepting()
         for path in ("/v2/keys/", "/v2/members", "/v2/machines"):
             with pytest.raises(aiohttp.ClientConnectionError):

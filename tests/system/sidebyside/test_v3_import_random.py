@@ -262,7 +262,7 @@ def test_random_history_survives_the_move_to_kvraft_and_back(
         crashed = shutil.copytree(member.data_dir, files / "crashed")
         snapshot = etcd_import.read_file(str(save(member, "etcd.db")), lambda text: None)
 
-    with Cluster(KVRAFT_V3, 1, tmp_path_factory.mktemp("kvraft")) as new:
+    with Cluster((*KVRAFT_V3, "--enable-v2"), 1, tmp_path_factory.mktemp("kvraft")) as new:
         before = contents(crashed)
         restore_cluster(run, crashed, new)
         assert contents(crashed) == before
