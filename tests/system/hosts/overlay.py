@@ -138,9 +138,18 @@ def route_through(machine, host):
     machine.do(f"ip route replace {NETWORK} via {host.address}")
 
 
+def assert_closed(machine, host, gateways, ports=(80, 82)):
+    """A machine of the LAN reaches the host's published port, but no other through these hosts."""
+    wait_for_response(machine, f"{host.address}:8080", client=machine.address)
+    for gateway in gateways:
+        route_through(machine, gateway)
+        targets = [f"{web(host)}:{port}" for port in ports]
+        assert all(on_each(targets, lambda target: is_blocked(machine, target))), gateway
+
+
 def wait_for_repair(host):
     """Wait until the daemon has checked all of its rules: it restores one rule in two passes."""
-    rule = f"FORWARD -d {NETWORK} -j ACCEPT"
+    rule = f"FORWARD -s {NETWORK} -j ACCEPT"
     for _ in range(2):
         host.wait_for(f"iptables -D {rule}", REPAIR_TIMEOUT_S)
         host.wait_for(f"iptables -C {rule}", REPAIR_TIMEOUT_S)

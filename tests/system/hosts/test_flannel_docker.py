@@ -1,8 +1,10 @@
 """The drop-in of flannel.md: Docker starts on flannel's subnet, and its containers keep running."""
 
-from tests.system.hosts import overlay
-from tests.system.hosts.manual import on_each, paste
-from tests.system.hosts.overlay import SETTINGS, drop_in
+import pytest
+
+from tests.system.hosts import overlay, systems
+from tests.system.hosts.manual import paste
+from tests.system.hosts.overlay import NETWORK, SETTINGS, drop_in
 
 CONTAINER = "docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' web"
 DAEMON = "systemctl show -P InvocationID kvraft-flanneld"
@@ -76,21 +78,30 @@ def test_a_restart_or_crash_of_flanneld_stops_no_container(network, release):
         assert host.do(CONTAINER) == before
 
 
-def test_an_upgrade_changes_no_container_and_no_rule_of_docker_26(network, release, previous):
+@pytest.mark.parametrize("backend", ["vxlan", "host-gw"])
+def test_an_upgrade_keeps_containers_and_rules_and_the_next_boot_closes_the_lan_out(
+    network, release, previous, backend
+):
     def upgrade(host):
         # This rule of the operator has the form of Docker 28's.
         host.do("iptables -t raw -A PREROUTING -d 10.5.0.9 ! -i docker0 -j DROP")
+        # The wait reorders the daemon's rules, so it precedes both listings.
+        overlay.wait_for_repair(host)
         before, daemon = host.do(f"{CONTAINER}; {RULES}"), host.do(DAEMON)
         release.copy_packages(host)
         paste(host, "apt-get install --reinstall ./kvraft*.deb")
         host.wait_until_idle()
         assert host.do(DAEMON) != daemon
         overlay.wait_for_repair(host)
-        assert host.do(f"{CONTAINER}; {RULES}") == before
+        after = host.do(f"{CONTAINER}; {RULES} | grep -v -e '-d {NETWORK} -m conntrack'")
+        assert after == before
 
-    hosts = overlay.overlay(network, previous)
+    hosts = overlay.overlay(network, previous, backend=backend)
     overlay.assert_connected(hosts)
-    on_each(hosts, upgrade)
-    overlay.assert_connected(hosts)
+    for host in hosts:
+        upgrade(host)
+        overlay.assert_connected(hosts)
     overlay.reboot(hosts)
     overlay.assert_connected(hosts)
+    [machine] = network.boot(systems.docker())
+    overlay.assert_closed(machine, hosts[1], hosts, ports=(80,))

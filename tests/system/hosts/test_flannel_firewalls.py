@@ -8,6 +8,7 @@ from tests.system.hosts.manual import on_each, paste
 from tests.system.hosts.overlay import (
     IN_CONTAINER,
     NETWORK,
+    assert_closed,
     assert_connected,
     is_blocked,
     wait_for_response,
@@ -19,15 +20,6 @@ FIREWALLD = """apt-get install firewalld; systemctl start firewalld
 firewall-cmd --permanent --direct --add-rule ipv4 filter INPUT 0 -s 10.0.0.99 -j DROP"""
 UFW = "apt-get install ufw; ufw --force enable"
 EXEMPTIONS = f"iptables-save | grep -e '-d {NETWORK} ! -i docker0 .*-j RETURN'"
-
-
-def assert_closed(machine, host, gateways, ports=(80, 82)):
-    """A machine of the LAN reaches the host's published port, but no other through these hosts."""
-    wait_for_response(machine, f"{host.address}:8080", client=machine.address)
-    for gateway in gateways:
-        overlay.route_through(machine, gateway)
-        targets = [f"{web(host)}:{port}" for port in ports]
-        assert all(on_each(targets, lambda target: is_blocked(machine, target))), gateway
 
 
 def paste_commands(release, hosts, set_up, program):
@@ -43,17 +35,39 @@ def paste_commands(release, hosts, set_up, program):
     on_each(hosts, configure)
 
 
-def test_containers_of_docker_28_reach_each_other_but_the_lan_does_not(network, release):
-    hosts = overlay.overlay(network, release, docker=28)
+@pytest.mark.parametrize(("docker", "ports"), [(26, (80,)), (28, (80, 82))], ids=("26", "28"))
+def test_containers_reach_each_other_but_the_lan_does_not(network, release, docker, ports):
+    hosts = overlay.overlay(network, release, docker=docker)
     [machine] = network.boot(systems.docker())
     assert_connected(hosts)
-    assert_closed(machine, hosts[1], [hosts[1]])
+    assert_closed(machine, hosts[1], hosts, ports)
     hosts[1].do("systemctl restart docker")
     assert_connected(hosts)
     overlay.set_backend(hosts[0], "host-gw")
     overlay.reboot(hosts)
     assert_connected(hosts)
-    assert_closed(machine, hosts[1], [hosts[1]])
+    assert_closed(machine, hosts[1], hosts, ports)
+    # The page's rule for a load balancer
+    rule = release.span("flannel", "-s ADDRESS").replace("NETWORK", NETWORK)
+    paste(hosts[0], rule.replace("ADDRESS", machine.address))
+    overlay.wait_for_repair(hosts[0])
+    overlay.route_through(machine, hosts[0])
+    wait_for_response(machine, web(hosts[1]))
+
+
+def test_docker_28_connects_networks_that_have_the_hosts_subnets(network, release):
+    def start(host):
+        subnet = host.do(". /run/flannel/subnet.env; echo ${FLANNEL_SUBNET%.*}.0/24").strip()
+        paste(host, release.span("flannel", "docker network").replace("10.5.72.0/24", subnet))
+        overlay.serve(host, "--network flannel -p 8080:81")
+
+    hosts = overlay.install(network, release, 2, docker=28)
+    [machine] = network.boot(systems.docker())
+    overlay.start_flannel(hosts)
+    on_each(hosts, start)
+    assert_connected(hosts)
+    assert_closed(machine, hosts[1], hosts)
+    assert "no problems found" in hosts[0].do("kvraft-flanneld -check")
 
 
 def test_the_first_container_of_docker_28_needs_no_repair(network, release):
