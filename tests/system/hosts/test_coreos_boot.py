@@ -22,6 +22,39 @@ coreos:
   flannel: {ip_masq: true}
   units: [{name: etcd2.service, command: start}]
 """
+PRIVATE_DOCUMENT = """\
+#cloud-config
+write_files: [{path: /etc/environment, content: STAGE=live}]
+coreos:
+  etcd2:
+    listen-client-urls: http://$private_ipv4:2379
+    advertise-client-urls: http://$public_ipv4:2379
+  units: [{name: etcd2.service, command: start}]
+"""
+STORE_LAST_DOCUMENT = r"""#cloud-config
+coreos:
+  etcd2: {name: last}
+  fleet: {etcd_username: fleet, etcd_password: 'se$ame 5%% \\ \"'}
+  update: {reboot-strategy: etcd-lock}
+  units:
+    - {name: docker.service, command: restart}
+    - {name: fleet.service, command: start}
+    - name: flanneld.service
+      command: start
+      drop-ins:
+        - name: network.conf
+          content: |
+            [Service]
+            ExecStartPre=etcdctl set /coreos.com/network/config '{"Network": "10.5.0.0/16"}'
+    - {name: etcd2.service, command: start}
+    - name: machines.service
+      command: start
+      content: |
+        [Service]
+        Type=oneshot
+        RemainAfterExit=yes
+        ExecStart=/usr/bin/fleetctl list-machines
+"""
 
 
 def host_with_document(network, release):
@@ -66,6 +99,69 @@ def test_services_that_start_early_wait_for_their_settings(network, release):
 
     host.do("echo '  bad: [' >>/usr/share/oem/cloud-config.yml")
     assert host.run(release.span("cloud-config", "restart kvraft-cloudinit"))[0] == 1
+
+
+def assert_only_private_address_serves(host):
+    wait_until_applied(host)
+    assert host.do("ss -Hltn sport = :2379").split()[3::5] == ["10.0.0.1:2379"]
+    members = host.do("etcdctl --endpoints http://10.0.0.1:2379 member list")
+    assert "clientURLs=http://10.0.0.1:2379" in members
+
+
+def test_a_document_that_writes_etc_environment_gives_the_same_host_at_each_boot(network, release):
+    host = coreos.lone_host(network, release)
+    host.write("cloud-config.yml", f"{PRIVATE_DOCUMENT}manage_etc_hosts: localhost\n")
+    host.do("echo 10.0.0.2 peer >>/etc/hosts")
+    hosts = host.do("cat /etc/hosts")
+    coreos.apply_at_every_boot(host, release)
+    assert_only_private_address_serves(host)
+    host.reboot()
+    assert_only_private_address_serves(host)
+    assert host.do("cat /etc/environment") == "STAGE=live\nCOREOS_PRIVATE_IPV4=10.0.0.1\n"
+    assert host.do("cat /etc/hosts") == f"{hosts}127.0.0.1 {host.name}\n"
+
+
+def test_an_upgraded_host_that_has_lost_its_address_opens_no_port(network, release, previous):
+    host = coreos.lone_host(network, previous)
+    host.write("cloud-config.yml", PRIVATE_DOCUMENT.replace("$public", "$private"))
+    coreos.apply_at_every_boot(host, previous)
+    assert_only_private_address_serves(host)
+    host.do("etcdctl --endpoints http://10.0.0.1:2379 set /greeting hello")
+    # The file of a host that has lost its address, whether or not `previous` has that fault.
+    host.write("/etc/environment", "STAGE=live")
+    coreos.install(host, release)
+    host.reboot()
+    host.wait_for("systemctl is-failed kvraft-cloudinit")
+    assert "set COREOS_PRIVATE_IPV4" in host.journal("kvraft-cloudinit")
+    assert not host.do("ss -Hltn sport = :2379")
+
+    host.do(r"printf '\nCOREOS_PRIVATE_IPV4=10.0.0.1\n' >>/etc/environment")
+    paste(host, release.span("cloud-config", "restart kvraft-cloudinit"))
+    assert_only_private_address_serves(host)
+    assert host.do("etcdctl --endpoints http://10.0.0.1:2379 get /greeting") == "hello\n"
+
+
+def test_a_document_that_lists_the_store_last_starts_all_units(network, release):
+    host = coreos.lone_host(network, release)
+    host.write("cloud-config.yml", STORE_LAST_DOCUMENT)
+    host.write(overlay.DROP_IN, overlay.drop_in(release).replace("kvraft-flanneld", "flanneld"))
+    coreos.apply_at_every_boot(host, release)
+    host.wait_for("systemctl is-active machines")
+    host.reboot()
+    host.wait_for("systemctl is-active machines")
+    wait_until_applied(host)
+    overlay.wait_for_docker(host)
+    assert state(host, "etcd2", "fleet", "kvraft-cloudinit") == ["active", "active", "inactive"]
+
+    environ = host.do(r"tr '\0' '\n' </proc/$(systemctl show -P MainPID fleet)/environ")
+    assert r'FLEET_ETCD_PASSWORD=se$ame 5% \ "' in environ.splitlines()
+    assert "PASSWORD" not in host.systemctl("show", "fleet")
+
+    missing = "    - {name: missing.service, command: start}\n"
+    host.write("/usr/share/oem/cloud-config.yml", STORE_LAST_DOCUMENT + missing)
+    paste(host, release.span("cloud-config", "restart kvraft-cloudinit"))
+    host.wait_for("systemctl is-failed kvraft-cloudinit")
+    assert host.do("systemctl show -P ExecMainStatus kvraft-cloudinit") == "3\n"
 
 
 def test_the_address_reaches_the_member_through_sudo(network, release):
