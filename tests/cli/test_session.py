@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvraft.client.codec import FORM, UNAVAILABLE_HEADER
+from kvraft.client.codec import FORM
 from kvraft.lib.cli.errors import (
     ClusterUnavailable,
     DeadlineExceeded,
@@ -15,6 +15,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
+from kvraft.lib.http.message import UNAVAILABLE_HEADER
 from kvraft_cli.session import Session
 from tests.server.transport.authority import Authority
 from tests.support.kvraftctl import no_tls, session, transports
