@@ -95,6 +95,8 @@ def tls_flags(files: TlsFiles, prefix: str = "") -> tuple[str, ...]:
     given = [f"--{prefix}cert-file={files.cert_file}", f"--{prefix}key-file={files.key_file}"]
     if files.client_cert_auth:
         given.append(f"--{prefix}client-cert-auth")
+    elif files.trusted_ca_file:
+        given.append(f"--{prefix}client-cert-auth=false")
     if files.trusted_ca_file:
         given.append(f"--{prefix}trusted-ca-file={files.trusted_ca_file}")
     return tuple(given)

@@ -73,6 +73,7 @@ def test_member_with_data_of_another_cluster_is_rejected_by_peers(
     leader, host = cluster.leader(), cluster.followers()[0]
     host.terminate()
     own_data, host.data_dir = host.data_dir, outsider.data_dir
+    host.initial_cluster_state = "existing"
     start(host)
     wait_for_log(host, "request cluster ID mismatch")
     put(leader, "mine", "1")

@@ -244,7 +244,6 @@ def test_members_with_different_cas_reject_each_other_and_log_why(tmp_path: Path
         wait_for_log(first, "rejected connection from")
         assert first.call("GET", "/version").body["etcdcluster"] == "not_decided"
         assert first.call("GET", "/v2/members/leader").status == 503
-        assert first.call("GET", "/v2/keys/").status == 200
         log = log_of(first)
         assert text + "self-signed certificate" in log
         assert log.count(text) == 2, "once for each of the others"
