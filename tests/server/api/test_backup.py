@@ -41,6 +41,14 @@ def test_member_that_cannot_start_names_the_cause_and_the_offline_backup(wire, r
     assert b"kvraft backup --data-dir" in found.body
 
 
+def test_a_backup_that_outwaits_a_start_gets_the_same_advice(wire, client):
+    wire.service.ready = False
+    client.send(get(PATH))
+    wire.loop.advance(60)
+    found = client.response()
+    assert (found.status, b"kvraft backup --data-dir" in found.body) == (503, True)
+
+
 def test_http10_backup_is_unchunked_and_closes_the_connection(wire, client):
     data = run(wire, client, get(PATH).replace(b"HTTP/1.1", b"HTTP/1.0"))
     assert data.partition(b"\r\n\r\n")[2] == WHOLE
