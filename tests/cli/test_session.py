@@ -440,3 +440,19 @@ def test_a_write_avoids_a_member_that_takes_no_clients(monkeypatch, version):
     with Stub(lambda _: version) as first, member(lambda: http_response(200)) as second:
         assert session(first.url, second.url).request("DELETE", "/v2/keys/a").status == 200
     assert not writes(first)
+
+
+def test_a_write_that_no_member_takes_ends_with_the_reason(monkeypatch):
+    routes = {
+        "/version": http_response(200, "", **{UNAVAILABLE_HEADER: "true"}),
+        "/health": http_response(503, {"health": "false", "reason": "no leader"}),
+    }
+
+    def expire(*_):
+        raise DeadlineExceeded
+
+    with Stub(by_path(routes)) as stub:
+        api = session(closed_url(), stub.url)
+        monkeypatch.setattr(api, "_follow_redirects", expire)
+        with pytest.raises(DeadlineExceeded, match="exceeded: no leader"):
+            api.request("DELETE", "/v2/keys/a")

@@ -154,6 +154,14 @@ def test_a_member_that_serves_no_keys_is_alive_but_not_ready_for_local_reads(wir
     assert client.request(get(b"/readyz/serializable_read")).status == 503
 
 
+def test_version_marks_a_member_that_is_starting_or_sends_clients_away(wire):
+    marks = []
+    for wire.service.ready, reason in (True, ""), (False, ""), (False, "no leader"):
+        wire.port.set_rejection_reason(reason)
+        marks.append(wire.port.version_headers().partition(b"X-Kvraft-Unavailable: ")[2])
+    assert marks == [b"", b"starting\r\n", b"true\r\n"]
+
+
 def test_probes_list_their_checks_on_request_or_failure(wire, client):
     assert client.request(get(b"/livez")).body == b"ok\n"
     assert client.request(get(b"/livez?verbose")).body == b"[+]serializable_read ok\nok\n"
