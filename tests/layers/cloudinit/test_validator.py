@@ -58,9 +58,9 @@ HEADER = "#cloud-config\n"
             "5: error: this line is indented with a tab; use spaces",
         ),
         (
-            "write_files:\n- {path: /a, permissions: '416'}\n- {path: /a, permissions: 0640}\n",
+            "write_files:\n- {path: /a, permissions: 0416}\n- {path: /a, permissions: 0640}\n",
             (
-                "3: warning: permissions 416 are r----xrw-: other users have more access than the "
+                "3: warning: permissions 0416 are r----xrw-: other users have more access than the "
                 "owner"
             ),
         ),
