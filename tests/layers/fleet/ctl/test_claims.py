@@ -42,6 +42,7 @@ UNITS = {
     "asserting": JOB + "[Unit]\nAssertPathExists=/no/such/volume",
     "skipped": JOB + "[Unit]\nConditionPathExists=/no/such/volume",
     "late": "Type=oneshot\nTimeoutStartSec=4\n" + main_process(FOREVER),
+    "badpost": JOB + "ExecStartPost=/bin/false",
     "badstop": JOB + "ExecStop=/bin/false",
     "hungstop": JOB + "TimeoutStopSec=1\nExecStop=/bin/sleep 900",
     "first": "Type=oneshot\n" + main_process("sleep 6") + "[Unit]\nBefore=queued.service",
@@ -76,8 +77,9 @@ CASES = {
     "run fails an assertion": Case("", "run asserting", 1, "an assertion", started=""),
     "run is skipped": Case("", "run skipped", 0, started=""),
     "run times out": Case("", "run late", 1, "it timed out", started="late"),
-    "run fails to stop": Case("", "run badstop", 0, started="badstop"),
-    "run stops slowly": Case("", "run hungstop", 0, started="hungstop"),
+    "run fails afterwards": Case("", "run badpost", 1, "its unit did not", started="badpost"),
+    "run fails to stop": Case("", "run badstop", 1, "its unit did not", started="badstop"),
+    "run stops slowly": Case("", "run hungstop", 1, "it timed out", started="hungstop"),
     "run is interrupted": Case(
         "up brief", "run bound", 1, "brief.service has failed", started="bound"
     ),

@@ -148,6 +148,23 @@ def test_run_accepts_listed_statuses_unless_terminated(fleet, files, values, sta
     assert fleetctl(fleet, "run", "job").code == code
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "status",
+    [
+        "Active: failed (Result: exit-code)\n Main PID: 7 (code=exited, status=0/SUCCESS)",
+        "Active: failed (Result: exit-code)\n Main PID: 7 (code=exited, status=3)",
+        "Active: failed (Result: timeout)\n Process: 8 ExecStop=/bin/x",
+    ],
+)
+def test_run_fails_if_the_unit_fails_although_its_main_process_succeeds(fleet, files, status):
+    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\nSuccessExitStatus=3\n")
+    fleet.final_states["job.service"] = ("loaded", "failed", "failed")
+    fleet.statuses["job.service"] = UnitStatus(status, 3)
+    result = fleetctl(fleet, "run", "job")
+    assert (result.code, "job.service has failed: " in result.err) == (1, True)
+
+
 def test_run_rejects_global_unit(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n[X-Fleet]\nGlobal=yes\n")
     result = fleetctl(fleet, "run", "job.service")
