@@ -25,6 +25,7 @@ from kvraft.layers.flannel.network_config import BackendError
 from kvraft.layers.flannel.routes import FdbEntry, Neighbour, Route, Tunnel
 from kvraft.testing.fakekeys import FakeKeys
 from tests.layers.flannel.hosts import SUBNETS, interface, make_settings, running
+from tests.layers.flannel.test_iptables import Tables
 from tests.support.loops import until
 
 SHORT_HOLD_S = 0.2
@@ -70,6 +71,29 @@ async def own_key(store):
     nodes = (await store.get(SUBNETS, recursive=True)).node.nodes
     (key,) = (node.key for node in nodes if node.value and "192.168.77.1" in node.value)
     return key
+
+
+async def test_rules_follow_the_routes_without_waiting_for_the_next_check(
+    store, kernel, tmp_path, monkeypatch
+):
+    tables = Tables()
+    monkeypatch.setattr(iptables, "_call", tables.call)
+    monkeypatch.setattr(iptables, "_PROGRAM", "iptables")
+    monkeypatch.setattr(iptables, "RULES_INTERVAL_S", 3600)
+
+    def accepted():
+        return [rule.split()[1] for rule in tables.chains["filter", "FORWARD"] if "NEW" in rule]
+
+    async with running(store, kernel, make_settings(tmp_path)):
+        await until(lambda: accepted() == ["192.168.77.2/32"])
+        await store.set(f"{SUBNETS}/10.5.4.0-24", PEER_LEASE.replace("77.2", "77.4"))
+        await until(lambda: len(accepted()) == 2)
+        await store.delete(PEER_KEY)
+        await until(lambda: accepted() == ["192.168.77.4/32"])
+        tables.chains["filter", "FORWARD"].clear()
+        await store.set(f"{SUBNETS}/10.5.4.0-24", PEER_LEASE.replace("77.2", "77.4"), ttl=600)
+        await wait_for_syncs(kernel)
+        assert not accepted(), "a renewal runs no iptables"
 
 
 async def test_routes_are_added_and_removed_as_leases_change(store, kernel, tmp_path, caplog):

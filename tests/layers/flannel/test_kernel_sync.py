@@ -44,5 +44,9 @@ async def test_senders_are_the_network_and_the_hosts_that_use_no_tunnel(backend,
     assert sync.senders == []
     await sync.apply([own, *others])
     assert sorted(map(str, sync.senders)) == expected
+    assert sync.hosts_changed.is_set() == (len(expected) > 1)
+    sync.hosts_changed.clear()
+    await sync.apply([*reversed(others), own])
+    assert not sync.hosts_changed.is_set()
     await sync.apply([own])
     assert list(map(str, sync.senders)) == expected[:1]
