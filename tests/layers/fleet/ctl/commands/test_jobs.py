@@ -154,7 +154,7 @@ def test_run_accepts_listed_statuses_unless_terminated(fleet, files, values, sta
     [
         "Active: failed (Result: exit-code)\n Main PID: 7 (code=exited, status=0/SUCCESS)",
         "Active: failed (Result: exit-code)\n Main PID: 7 (code=exited, status=3)",
-        "Active: failed (Result: timeout)\n Process: 8 ExecStop=/bin/x",
+        "Active: (Result: timeout)\n Process: 8 ExecStop=/x\n Main PID: 7 (code=exited, status=0)",
     ],
 )
 def test_run_fails_if_the_unit_fails_although_its_main_process_succeeds(fleet, files, status):
