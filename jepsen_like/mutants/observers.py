@@ -151,7 +151,7 @@ MUTANTS: Final = (
         OneTest(
             "tests/server/feed/test_feeds.py"
             "::test_candidates_term_does_not_stop_an_observer_from_following_the_leader",
-            "core.term < leader",
+            "core.term <= leader",
         ),
     ),
     define(
