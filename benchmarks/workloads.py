@@ -204,7 +204,7 @@ def tls_cluster(servers: Servers, server: str, *flags: str) -> Iterator[Cluster]
 @contextlib.contextmanager
 def deployed(servers: Servers, server: str) -> Iterator[Deployment]:
     flags = (
-        *(() if server == "etcd" else ("--enable-v3",)),
+        *(() if server == "etcd" else ("--enable-v3", "--enable-v2")),
         *("--auth-token-ttl", str(rows.TTL_S)),
         *("--election-timeout", "5000"),  # the load must not move the leader
     )

@@ -275,7 +275,9 @@ async def _migrate(
         problems.append(f"exit code {code}: " + "\n".join(sync.lines[-12:]))
     elif not any("it is safe to switch" in line for line in sync.lines):
         # A key that expires at that moment counts as a change, which the command may report.
-        if not any("index has since advanced" in line for line in sync.lines):
+        # The writers' queues are not drained, so it may report their order too.
+        excuses = ("index has since advanced", "not copied: the order of the queue")
+        if not any(excuse in line for excuse in excuses for line in sync.lines):
             problems.append("no verdict: " + "\n".join(sync.lines[-12:]))
     done = next((line for line in sync.lines if line.startswith("done: ")), "")
     tree = tree_of(new)

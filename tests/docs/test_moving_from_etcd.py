@@ -66,7 +66,8 @@ def check_v2_auth(site):
     assert "Insufficient credentials" in site.v2("get /old", "root:wrong")
     assert "Insufficient credentials" in site.v2("get /old", "web:password")
     assert site.v2("set /app/k v", "web:password") == "v\n"
-    assert site.v2("role list").split() == ["app", "root"]
+    assert {*site.v2("role list").split()} - {"guest"} == {"app", "root"}
+    assert "/*" not in site.v2("role get guest")
 
 
 def check_output(shown, printed):

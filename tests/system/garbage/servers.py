@@ -91,7 +91,7 @@ class Cluster:
     def __init__(self, directory, has_tls):
         self.directory = directory
         self.running = []
-        self.flags = ["--enable-v3", "--enable-pprof"]
+        self.flags = ["--enable-v3", "--enable-v2", "--enable-pprof"]
         self.tls = None
         if has_tls:
             authority = Authority(directory)

@@ -147,7 +147,8 @@ def test_bootstrap_and_rejoin_work_with_mutual_tls_auth_and_v3(
     cluster.start()
     put(founder, "k", "kept")
     kvraftctl("--endpoints", second.client_url, "user", "add", "root:secret")
-    kvraftctl("--endpoints", second.client_url, "auth", "enable")
+    for words in ("role add guest", "role grant guest --read --path /k", "auth enable"):
+        kvraftctl("--endpoints", second.client_url, *words.split())
     lose_disk(founder)
     wait_until("--check passes", lambda: "will add this" in run_member(founder, "--check").stdout)
     rejected = run_member(founder, "--join-password-file=")
