@@ -25,7 +25,7 @@ from kvraft.layers.flannel.network_config import BackendError
 from kvraft.layers.flannel.routes import FdbEntry, Neighbour, Route, Tunnel
 from kvraft.testing.fakekeys import FakeKeys
 from tests.layers.flannel.hosts import SUBNETS, interface, make_settings, running
-from tests.layers.flannel.test_iptables import Tables
+from tests.layers.flannel.tables import Tables
 from tests.support.loops import until
 
 SHORT_HOLD_S = 0.2
