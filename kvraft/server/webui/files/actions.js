@@ -2,7 +2,8 @@
 // nothing, or with `{path, text}`: where to go and what to report, both optional. An action
 // that has completed a write returns a path, or no text.
 
-import { isText, secondsLeft } from "./api.js";
+import { secondsLeft } from "./api.js";
+import { isText } from "./bytes.js";
 import { copyText, shellCommands } from "./commands.js";
 import { chooseFile, showDialog } from "./dialog.js";
 import { canEdit, count, field, h } from "./dom.js";

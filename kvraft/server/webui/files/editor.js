@@ -1,6 +1,7 @@
 // The value editor. It never overwrites a concurrent write.
 
-import { isText, utf8Bytes } from "./api.js";
+import { utf8Bytes } from "./api.js";
+import { isText } from "./bytes.js";
 import { confirmRisk, withLogin } from "./dialog.js";
 import { buttonRow, h, hint, strong, submitOnCtrlEnter } from "./dom.js";
 import { commonEnds, formatJson } from "./values.js";
@@ -121,6 +122,18 @@ export class Editor {
     if (node?.modifiedIndex !== this.#base?.modifiedIndex) this.#showConflict();
   }
 
+  /** Remove the other client's value, which the next user may have no right to read. */
+  hideTheirs() {
+    this.#current = this.#base;
+    this.#endConflict();
+  }
+
+  #endConflict(...explanation) {
+    this.#isConflict = false;
+    this.#status.replaceChildren(...explanation);
+    this.#compare();
+  }
+
   get #text() {
     return this.#area.value.replaceAll("\n", this.#lineEnding);
   }
@@ -149,10 +162,8 @@ export class Editor {
     const resolveButton = (text, take) => {
       const resolve = () => {
         this.#base = theirs;
-        this.#isConflict = false;
         take();
-        this.#status.replaceChildren(...(theirs ? [] : [explanation]));
-        this.#compare();
+        this.#endConflict(...(theirs ? [] : [explanation]));
       };
       return h("button", { type: "button", onclick: resolve }, text);
     };

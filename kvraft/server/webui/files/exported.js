@@ -51,10 +51,10 @@ export function encode(key, { nodes, index, readAt }) {
 }
 
 function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex }) {
-  const content = dir ? { dir } : { value };
+  const content = dir ? { dir } : { value: value.toWellFormed() };
   const lifetime = expiration && { ttl: ttl ?? 0, expiration };
   return {
-    key,
+    key: key.toWellFormed(),
     ...content,
     ...lifetime,
     modified_index: modifiedIndex,

@@ -32,7 +32,8 @@ export const deletes = (event, path) =>
   event.isDeletion && (isDirectory(event.path) ? path.startsWith(event.path) : path === event.path);
 
 /** Percent-encode a path for a URL. */
-export const encodePath = (path) => path.split("/").map(encodeURIComponent).join("/");
+export const encodePath = (path) =>
+  path.toWellFormed().split("/").map(encodeURIComponent).join("/");
 
 /** Percent-decode part of a URL. Invalid escapes are kept literally. */
 export function decodePath(text) {

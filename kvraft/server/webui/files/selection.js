@@ -1,7 +1,8 @@
 // The selected key with its value and history, or the selected directory with its table.
 
 import { createKey, menuActions } from "./actions.js";
-import { isText, secondsLeft } from "./api.js";
+import { secondsLeft } from "./api.js";
+import { isText } from "./bytes.js";
 import { confirmRisk, withLogin } from "./dialog.js";
 import {
   badge,
@@ -90,17 +91,24 @@ export class Selection {
     return this.#editor.confirmLeaving();
   }
 
-  async show(directories, path) {
-    this.#directories = directories;
+  show(directories, path) {
     this.path = path;
+    this.#editor = null;
+    return this.forget(directories);
+  }
+
+  /** Drop all that has been read, and read it again. An unsaved edit stays. */
+  async forget(directories) {
+    this.#directories = directories;
     this.#node = undefined;
-    this.#editor = this.#error = null;
+    this.#error = null;
     this.#revisions = { nodes: [] };
     this.#replaced = [];
     this.#hasNamesake = false;
     this.#hasWritten = false;
     this.#options = {};
-    this.#redraw();
+    if (this.isUnsaved) this.#editor.hideTheirs();
+    else this.#closeEditor();
     await this.reload();
     if (this.path === null || !this.#directories.get(this.path)?.isV3) return;
     this.draw();
@@ -209,7 +217,8 @@ export class Selection {
 
   // --- rendering ---
 
-  #redraw() {
+  #closeEditor() {
+    this.#editor = null;
     this.#needsFocus = byId("chosen").contains(document.activeElement);
     this.#box.replaceChildren();
     this.draw();
@@ -251,6 +260,11 @@ export class Selection {
     const namesake =
       this.#hasNamesake &&
       h("a", { href: this.#space.link(`${this.path}/`) }, `Open the directory ${this.path}/`);
+    if (node === null && this.#space.api === "v2" && this.path.includes("\ufffd")) {
+      const cause =
+        "v2 returns \ufffd for a byte that is not UTF-8. A browser cannot open such a name.";
+      return emptyState("alert", "No key has exactly this name.", cause);
+    }
     if (node === null) {
       return emptyState(
         "file",
@@ -437,8 +451,7 @@ export class Selection {
   #edit() {
     const editor = new Editor(this.#space, this.path, this.#node, (isSaved) => {
       if (editor !== this.#editor) return;
-      this.#editor = null;
-      this.#redraw();
+      this.#closeEditor();
       if (isSaved) this.#reloadAfterWrite();
     });
     if (!editor.isEditable) {

@@ -1,7 +1,8 @@
 // Export, import, rename and copy of v2 keys. Concurrent writes of other clients are neither
 // overwritten nor removed.
 
-import { isText, request, secondsLeft } from "./api.js";
+import { request, secondsLeft } from "./api.js";
+import { isText, parseJson } from "./bytes.js";
 import { showDialog } from "./dialog.js";
 import { checkbox, count, field, h, saveAs } from "./dom.js";
 import { decode, encode } from "./exported.js";
@@ -15,7 +16,7 @@ const SHOWN_CHANGES = 200;
 const PROGRESS_KEYS = 100; // between progress messages
 const TOO_LARGE = "Too much data for a browser. Use `kvraftctl export` and `import-json`.";
 
-const isBinary = ({ dir, value }) => !dir && !isText(value);
+const isBinary = ({ key, value = "" }) => !isText(key) || !isText(value);
 
 /** A key and its descendants, except hidden ones; each directory before its contents. */
 async function readAll(key) {
@@ -32,7 +33,7 @@ async function readAll(key) {
       throw new Error(TOO_LARGE);
     }
   }
-  const all = flatten(JSON.parse(await new Blob(parts).text()).node);
+  const all = flatten(parseJson(await new Blob(parts).text()).node);
   const nodes = all.filter((node) => node.key).map((node) => ({ ...node, readAt })); // `/` has none
   return { nodes, readAt, index: Number(response.headers.get("X-Etcd-Index")) };
 }
@@ -78,7 +79,7 @@ export async function renameKey(key) {
     const { nodes } = await readAll(key);
     const binary = nodes.find(isBinary);
     if (binary) {
-      throw new Error(`Cannot copy ${binary.key} in a browser: its value is not UTF-8 text.`);
+      throw new Error(`Cannot copy ${binary.key} in a browser: its name or value is not UTF-8.`);
     }
     return transfer(nodes, key, { ...job, isMove: !isCopy });
   });

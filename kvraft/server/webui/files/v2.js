@@ -4,6 +4,7 @@
 // and a `size` (bytes, or keys in a directory), and only the start of its value.
 
 import { getJson, receive, request, secondsLeft } from "./api.js";
+import { parseJson } from "./bytes.js";
 import { cleanKey, encodePath, isDirectory, pathOf } from "./paths.js";
 
 const KEY_NOT_FOUND = 100;
@@ -12,7 +13,7 @@ const NOT_A_DIRECTORY = 104;
 export const api = "v2";
 export const root = "/";
 export const indexName = "index";
-export const link = (path) => `#${encodeURI(path).replaceAll("#", "%23")}`;
+export const link = (path) => `#${encodeURI(path.toWellFormed()).replaceAll("#", "%23")}`;
 export const keyUrl = (path) => `/v2/keys${encodePath(cleanKey(path))}`;
 
 export const checkLogin = (user) => getJson("/ui/login", { user });
@@ -46,7 +47,7 @@ export async function read(path, quorum) {
 async function names(path, flags, signal) {
   const query = new URLSearchParams(Object.entries(flags).filter(([, value]) => value));
   const response = await request("GET", `/ui/names${encodePath(path)}?${query}`, { signal });
-  const { names: rows, ...node } = await receive(response.json());
+  const { names: rows, ...node } = parseJson(await receive(response.text()));
   const readAt = Date.now();
   const entries = rows.map(([name, dir, size, value, modifiedIndex, ttl]) => ({
     name: dir ? `${name}/` : name,

@@ -1,6 +1,6 @@
 // Displays values: highlighted JSON, hex dumps, previews and differences.
 
-import { isText } from "./api.js";
+import { isText } from "./bytes.js";
 import { byteSize, h, hint } from "./dom.js";
 import { hex } from "./v3.js";
 
@@ -73,7 +73,7 @@ export function hexDump(bytes) {
 /** The start of a value, on one line. `size` is that of the whole value, if it is known. */
 export function preview(value, size) {
   // Cut within a character.
-  const start = value.length < size ? value.replace(/\ufffd{1,3}$/, "") : value;
+  const start = value.length < size ? value.replace(/\udcff{1,3}$/u, "") : value;
   if (!isBinary(start.slice(0, 200))) return h("code", null, start.slice(0, 200));
   return hint(size ? `binary, ${byteSize(size)}` : "binary");
 }
