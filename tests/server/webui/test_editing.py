@@ -72,7 +72,7 @@ def test_a_refreshed_ttl_is_not_a_conflict_but_a_new_value_is(page, cluster):
     choose_action(page, "Delete")
     client.set("/a", "theirs", ttl=1000)
     click(page, "Delete")
-    expect(page.get_by_role("alert")).to_have_text("Another client has changed this key.")
+    expect(page.get_by_role("dialog")).to_contain_text("has changed the value to: theirs")
     click(page, "Cancel")
     expect(page.locator("#value")).to_have_text("theirs")
     choose_action(page, "Delete")

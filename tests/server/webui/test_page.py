@@ -206,6 +206,7 @@ def test_edit_does_not_overwrite_a_concurrent_change(page, cluster):
     page.get_by_role("dialog").get_by_role("button", name="Cancel").click()
     expect(area).to_have_value("unsaved")
     page.get_by_role("button", name="Cancel").click()
+    page.get_by_role("button", name="Leave").click()
     page.get_by_text("Earlier values").click()
     page.get_by_role("listitem").filter(has_text="one zwei three").get_by_role(
         "button", name="Restore"

@@ -154,7 +154,8 @@ class User:
             self.path, self.model[key] = key, text
             self.finish("Create")
         else:
-            self.finish("Cancel")
+            click(self.page, "Cancel")
+            self.finish("Discard")
 
     def edit(self):
         key = self.open(self.some_key())
@@ -176,7 +177,8 @@ class User:
             return
         with self.pressing("Cancel"):
             expect(self.page.get_by_label("Value of")).to_have_value(text)
-        self.finish("Cancel")
+        click(self.page, "Cancel")
+        self.finish("Leave")
 
     def restore(self):
         key = self.open(self.some_key())
@@ -193,7 +195,7 @@ class User:
         if self.maybe():
             self.write(key)
             click(self.page, "Delete")
-            expect(self.dialog).to_contain_text("Another client has changed this key")
+            expect(self.dialog).to_contain_text(f"has changed the value to: {self.model[key]}")
             self.finish("Cancel")
         else:
             del self.model[key]

@@ -10,6 +10,7 @@ import { canEdit, count, field, h } from "./dom.js";
 import { changeKey } from "./editor.js";
 import { cleanKey, isDirectory } from "./paths.js";
 import { exportKey, importFile, renameKey } from "./transfer.js";
+import { preview } from "./values.js";
 
 /** The actions of the menu, as `[label, action]`. `node` is null if the key does not exist. */
 export function menuActions(space, path, node) {
@@ -76,23 +77,28 @@ function changeTtl(space, path, node) {
   );
 }
 
-async function deleteKey(space, path, node, warning = "") {
+/** After a concurrent write, this shows what would be deleted now, and asks again. */
+async function deleteKey(space, path, node, warning) {
   const base = isDirectory(path) ? await space.summarize(path) : node;
   const contents = isDirectory(path) ? ` with ${count(base.count, "key")} in it` : "";
   const title = `Delete ${displayName(space, path)}${contents}?`;
-  const onError = (error) =>
-    error.isConflict && space.api === "v3" ? error : Promise.reject(error);
-  const act = async () =>
-    (await (isDirectory(path)
-      ? space.remove(path, base).catch(onError)
-      : changeKey(space, path, base, null))) ?? {};
-  const result = await showDialog(
-    title,
-    h("p", null, warning, "This cannot be undone."),
-    "Delete",
-    { act, danger: true },
-  );
-  if (!result?.isConflict) return result;
-  const conflict = "Nothing was deleted, because keys were written in the meantime. ";
-  return deleteKey(space, path, node, conflict);
+  const act = async (_fields, _report, signal) => {
+    try {
+      await (isDirectory(path) ? space.remove(path, base) : changeKey(space, path, base, null));
+      return {};
+    } catch (error) {
+      if (!error.isConflict || (isDirectory(path) && space.api === "v2")) throw error;
+      const current = isDirectory(path) ? node : await space.read(path, true);
+      if (!current || current.dir) throw error;
+      return signal.aborted ? null : { current };
+    }
+  };
+  const content = [warning, h("p", null, "This cannot be undone.")];
+  const result = await showDialog(title, content, "Delete", { act, danger: true });
+  const current = result?.current;
+  if (!current) return result;
+  const cause = isDirectory(path)
+    ? "keys were written in the meantime."
+    : ["another client has changed the value to: ", preview(current.value, current.size)];
+  return deleteKey(space, path, current, h("p", null, "Nothing was deleted, because ", cause));
 }

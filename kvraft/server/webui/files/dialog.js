@@ -43,13 +43,18 @@ export function showDialog(
       }
       running = null;
     };
+    const cancel = async (event) => {
+      event.preventDefault();
+      const isTyped = form.querySelector("textarea")?.value;
+      if (!isTyped || (await confirmRisk("Discard this value?", null, "Discard"))) dialog.close();
+    };
     const buttons = [
-      h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"),
+      h("button", { type: "button", onclick: cancel }, "Cancel"),
       h("button", { type: "submit", class: danger ? "primary danger" : "primary" }, submitLabel),
     ];
     const handlers = { onsubmit: submit, onkeydown: submitOnCtrlEnter };
     const form = h("form", handlers, h("h2", null, title), content, status, buttonRow(buttons));
-    const dialog = h("dialog", { "aria-label": title }, form);
+    const dialog = h("dialog", { "aria-label": title, oncancel: cancel }, form);
     dialog.addEventListener("close", () => {
       closed.abort();
       dialog.remove();

@@ -55,24 +55,29 @@ export class Editor {
   #current; // the current version
   #lineEnding; // the line ending: a text area normalizes it to LF
   #area;
+  #sent = null; // the text of the last Save, until the key is seen to have it
+  #saving = Promise.resolve(); // a second Save waits for the first, which changes the base
   #isConflict = false;
   #status = h("div", { role: "alert" }); // why it is not saved
   #sides = h("div", { class: "sides" }); // of a conflict
 
-  /** `onEnd(saved)` is called once; `element` is to be shown until then. */
-  constructor(space, path, node, onEnd) {
+  /**
+   * `element` is to be shown until `onEnd()`. `reload()` reads the key after a write, and passes it
+   * to `changed` if the edit goes on.
+   */
+  constructor(space, path, node, { onEnd, reload }) {
     this.#space = space;
     this.#path = path;
     this.#base = this.#current = node;
     this.#lineEnding = node.value.includes("\r\n") ? "\r\n" : "\n";
-    this.onEnd = onEnd;
+    Object.assign(this, { onEnd, reload });
     this.#area = h("textarea", {
       "aria-label": `Value of ${path}`,
       spellcheck: "false",
-      onkeydown: async (event) => {
+      onkeydown: (event) => {
         if (event.key !== "Escape") return;
         event.preventDefault(); // or it closes the dialog too
-        if (!this.isUnsaved || (await this.confirmLeaving())) onEnd(false);
+        this.#cancel();
       },
       oninput: () => this.#compare(),
     });
@@ -84,7 +89,7 @@ export class Editor {
         onkeydown: submitOnCtrlEnter,
         onsubmit: (event) => {
           event.preventDefault();
-          this.#save();
+          this.#saving = this.#saving.then(() => this.element.isConnected && this.#save());
         },
       },
       this.#area,
@@ -92,7 +97,7 @@ export class Editor {
       this.#sides,
       buttonRow(
         h("button", { type: "submit", class: "primary", title: "Ctrl-Enter" }, "Save"),
-        h("button", { type: "button", onclick: () => onEnd(false) }, "Cancel"),
+        h("button", { type: "button", onclick: () => this.#cancel() }, "Cancel"),
         hint("Saved only if no other client has changed the key."),
       ),
     );
@@ -119,7 +124,15 @@ export class Editor {
   changed(node) {
     this.#current = node;
     if (!this.#isConflict && isRefresh(this.#base, node)) this.#base = node;
-    if (node?.modifiedIndex !== this.#base?.modifiedIndex) this.#showConflict();
+    if (node?.modifiedIndex === this.#base?.modifiedIndex) return;
+    // The user's own write can arrive before its response, or without one.
+    if (node?.value === this.#text) {
+      this.onEnd();
+      this.reload();
+    } else if (node?.value === this.#sent) {
+      [this.#base, this.#sent] = [node, null];
+      this.#endConflict();
+    } else this.#showConflict();
   }
 
   /** Remove the other client's value, which the next user may have no right to read. */
@@ -138,30 +151,35 @@ export class Editor {
     return this.#area.value.replaceAll("\n", this.#lineEnding);
   }
 
+  async #cancel() {
+    if (!this.isUnsaved || (await this.confirmLeaving())) this.onEnd();
+  }
+
   async #save() {
-    if (!(await confirmValue(this.#base, this.#text))) return;
+    const [base, value] = [this.#base, this.#text];
+    if (!(await confirmValue(base, value))) return;
+    this.#sent = value;
     try {
-      await withLogin(() => changeKey(this.#space, this.#path, this.#base, { value: this.#text }));
-      this.onEnd(true);
+      await withLogin(() => changeKey(this.#space, this.#path, base, { value }));
+      if (this.#text === value) this.onEnd(); // else the user has typed on
     } catch (error) {
       if (!this.#isConflict) this.#status.replaceChildren(h("p", { class: "bad" }, error.message));
+      if (!error.isConflict) return;
     }
+    await this.reload();
   }
 
   #showConflict() {
     // A directory has no value.
     const theirs = this.#current?.value === undefined ? null : this.#current;
-    if (theirs?.value === this.#text) {
-      this.onEnd(true); // our own write, whose response may have been lost
-      return;
-    }
     const takeTheirs = () => {
       this.#area.value = theirs.value;
-      if (!this.isEditable) this.onEnd(false);
+      if (!this.isEditable) this.onEnd();
     };
     const resolveButton = (text, take) => {
       const resolve = () => {
         this.#base = theirs;
+        this.focus();
         take();
         this.#endConflict(...(theirs ? [] : [explanation]));
       };

@@ -449,10 +449,10 @@ export class Selection {
   }
 
   #edit() {
-    const editor = new Editor(this.#space, this.path, this.#node, (isSaved) => {
-      if (editor !== this.#editor) return;
-      this.#closeEditor();
-      if (isSaved) this.#reloadAfterWrite();
+    const path = this.path;
+    const editor = new Editor(this.#space, path, this.#node, {
+      onEnd: () => editor === this.#editor && this.#closeEditor(),
+      reload: () => path === this.path && this.#reloadAfterWrite(),
     });
     if (!editor.isEditable) {
       const program = this.#space.api === "v3" ? "etcdctl" : "kvraftctl";
