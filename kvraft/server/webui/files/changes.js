@@ -49,6 +49,7 @@ export class Changes {
 
   clear() {
     this.#events = [];
+    this.#draw();
   }
 
   apply(events) {
@@ -69,7 +70,7 @@ export class Changes {
   }
 
   #draw() {
-    if (this.#directory === null) return;
+    if (this.#directory === null) return render(this.list);
     const text = this.filter.value;
     const matches = ({ path, node }) =>
       path.startsWith(this.#directory) && (path.includes(text) || node.value?.includes(text));

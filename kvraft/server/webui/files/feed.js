@@ -10,8 +10,7 @@ const feeds = new Map(); // API and credentials -> Feed
 
 class Feed {
   #id;
-  #api;
-  #tabs = new Map(); // port -> {next: number of an event, isConnected: as last sent, isBusy}
+  #tabs = new Map(); // port -> {subscription, next: an event's number, isConnected, isBusy}
   #events = [];
   #first = 0; // the number of the oldest event that is kept; one that was missed has a number, too
   #isConnected = null; // unknown so far
@@ -19,15 +18,14 @@ class Feed {
 
   constructor(id, api, user) {
     this.#id = id;
-    this.#api = api;
     feeds.set(id, this);
     follow(api, user, this, this.#ended.signal);
   }
 
   // --- calls from tabs ---
 
-  add(port) {
-    this.#tabs.set(port, { next: this.#first, isConnected: null, isBusy: false });
+  add(port, subscription) {
+    this.#tabs.set(port, { subscription, next: this.#first, isConnected: null, isBusy: false });
     this.#notify(port);
   }
 
@@ -65,7 +63,9 @@ class Feed {
   }
 
   denied() {
-    for (const port of this.#tabs.keys()) port.postMessage({ api: this.#api, isDenied: true });
+    for (const [port, { subscription }] of this.#tabs) {
+      port.postMessage({ subscription, isDenied: true });
+    }
     this.#tabs.clear();
     this.#end();
   }
@@ -86,22 +86,22 @@ class Feed {
     if (tab.isBusy || (tab.next === end && tab.isConnected === this.#isConnected)) return;
     const hasMissed = tab.next < this.#first;
     const events = this.#events.slice(Math.max(0, tab.next - this.#first));
-    this.#tabs.set(port, { next: end, isConnected: this.#isConnected, isBusy: true });
-    port.postMessage({ api: this.#api, events, hasMissed, isConnected: this.#isConnected });
+    const { subscription } = tab;
+    this.#tabs.set(port, { subscription, next: end, isConnected: this.#isConnected, isBusy: true });
+    port.postMessage({ subscription, events, hasMissed, isConnected: this.#isConnected });
   }
 }
 
 /** Handle a tab's messages: subscribe as a user, acknowledge a batch, reopen, or unsubscribe. */
 export function serve(port) {
   let feed = null;
-  port.onmessage = ({ data: { action, api, user } }) => {
+  port.onmessage = ({ data: { action, subscription, api, user } }) => {
     if (action === "acknowledge") return feed?.acknowledge(port);
     if (action === "reopen") return feed?.attempt.abort();
     const id = JSON.stringify([api, user]);
     const next = action === "subscribe" ? (feeds.get(id) ?? new Feed(id, api, user)) : null;
-    if (next === feed) return;
-    feed?.remove(port);
+    if (next !== feed) feed?.remove(port);
     feed = next;
-    feed?.add(port);
+    feed?.add(port, subscription);
   };
 }

@@ -7,17 +7,18 @@ export class Live {
   #listener;
   #port;
   #api = "v2";
-  #seen = 0; // the index of the last event
+  #subscription = 0; // its number: messages for an earlier one may be another user's
 
   /**
    * Calls `events(list)` with the events in order, `connected(yes)` with the state of the stream,
    * and `missed()` when events were lost, so that everything must be read again. Waits for
-   * `denied()` while the user may not watch. The first events are those that the server kept.
+   * `denied()` while the user may not watch. After `started()`, the events begin anew, with those
+   * that the server kept.
    */
   constructor(listener) {
     this.#listener = listener;
     try {
-      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-3" });
+      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-4" });
       worker.addEventListener("error", () => this.#useOwnStream(), { once: true });
       this.#listen(worker.port);
     } catch {
@@ -29,9 +30,10 @@ export class Live {
 
   /** Subscribe as the current user. Call it again after a login. */
   subscribe(api = this.#api) {
-    if (api !== this.#api) this.#seen = 0;
     this.#api = api;
-    this.#port.postMessage({ action: "subscribe", api, user: credentials[api] });
+    const subscription = ++this.#subscription;
+    this.#listener.started();
+    this.#port.postMessage({ action: "subscribe", subscription, api, user: credentials[api] });
   }
 
   /** Replace the stream's connection, which a firewall may have dropped silently. */
@@ -41,7 +43,7 @@ export class Live {
 
   #listen(port) {
     this.#port = port;
-    port.onmessage = ({ data }) => data.api === this.#api && this.#receive(data);
+    port.onmessage = ({ data }) => this.#receive(data);
     this.subscribe();
   }
 
@@ -65,24 +67,20 @@ export class Live {
     this.#listener.missed();
   }
 
-  async #receive({ api, events, hasMissed, isConnected, isDenied }) {
+  async #receive({ subscription, events, hasMissed, isConnected, isDenied }) {
+    const isCurrent = () => subscription === this.#subscription;
+    if (!isCurrent()) return;
     if (isDenied) {
       await this.#listener.denied();
-      this.subscribe();
+      if (isCurrent()) this.subscribe();
       return;
     }
     try {
       if (isConnected !== null) this.#listener.connected(isConnected);
-      if (hasMissed) {
-        this.#seen = 0;
-        await this.#listener.missed();
-      }
-      const unseen = events.filter(({ node }) => node.modifiedIndex > this.#seen);
-      if (!unseen.length || api !== this.#api) return;
-      this.#seen = unseen.at(-1).node.modifiedIndex;
-      this.#listener.events(unseen);
+      if (hasMissed) await this.#listener.missed();
+      if (events.length && isCurrent()) this.#listener.events(events);
     } finally {
-      this.#port.postMessage({ action: "acknowledge" });
+      if (isCurrent()) this.#port.postMessage({ action: "acknowledge" });
     }
   }
 }

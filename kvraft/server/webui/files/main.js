@@ -25,7 +25,9 @@ const DENIED_MS = 5000; // polling interval for a user who may not watch all key
 
 const keysLink = document.querySelector("nav [data-view=keys]");
 const lost = { changes: false, member: false };
-let directories = new Directories(v2, drawKeys);
+const logouts = new BroadcastChannel("logouts"); // to the other tabs
+let users = { ...credentials }; // for whom the page has read what it shows
+let directories; // of the current key space and user
 let status = null; // of the cluster
 let shownHash = null;
 
@@ -111,6 +113,7 @@ const search = setUpSearch(tree, {
 });
 const drawKeysSoon = throttle(DRAW_MS, drawKeys);
 const live = new Live({
+  started: () => changes.clear(),
   events(list) {
     for (const part of [changes, directories, selection, search]) part.apply(list);
     drawKeysSoon();
@@ -148,16 +151,14 @@ function linkToLastDirectory() {
   if (directories.get(directory)) keysLink.href = directories.space.link(directory);
 }
 
+/** Start with a key space, and drop all keys and changes that have been read. */
 function useSpace(space) {
-  if (space !== directories.space) {
-    directories = new Directories(space, drawKeys);
-    directories.showHidden = byId("search").elements.hidden.checked;
-    keysLink.href = space.link(space.root);
-    changes.clear();
-    tree.use(directories);
-    live.subscribe(space.api);
-    search.repeat();
-  }
+  directories = new Directories(space, drawKeys);
+  directories.showHidden = byId("search").elements.hidden.checked;
+  keysLink.href = space.link(space.root);
+  tree.use(directories);
+  live.subscribe(space.api);
+  search.repeat();
   document.body.dataset.api = space.api;
   for (const link of byId("apis").children) {
     link.ariaCurrent = link.textContent === space.api ? "true" : null;
@@ -203,7 +204,7 @@ async function route() {
   shownHash = location.hash;
   const { view, space = directories.space, path = null } = parseHash(location.hash);
   if (!isLost()) notify("");
-  useSpace(space);
+  if (space !== directories.space) useSpace(space);
   document.body.dataset.view = view;
   const title = view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview");
   document.title = `${title} · kvraft`;
@@ -219,6 +220,37 @@ async function route() {
   await Promise.all([selection.show(directories, path), revealSelection()]);
   linkToLastDirectory();
 }
+
+// --- users ---
+
+/** End the logins to these APIs in the other tabs. */
+function announceLogout(apis) {
+  for (const api of apis) if (users[api]) logouts.postMessage({ api, name: users[api].name });
+}
+
+/** A login dialog has closed. Nothing that was read for the previous user may remain. */
+async function afterLogin() {
+  const apis = Object.keys(users).filter((api) => users[api] !== credentials[api]);
+  if (!isLost()) notify("");
+  if (!apis.length) return reload(); // a denial now gets a notice instead of the dialog
+  announceLogout(apis.filter((api) => users[api]?.name !== credentials[api].name));
+  users = { ...credentials };
+  byId("logout").hidden = false;
+  abortReads();
+  useSpace(directories.space);
+  views.show(document.body.dataset.view);
+  views.countLayers();
+  await Promise.all([selection.forget(directories), revealSelection()]);
+  linkToLastDirectory();
+}
+
+addEventListener("login", afterLogin);
+// Credentials and data are only in the page's memory, so a reload removes them all.
+byId("logout").onclick = () => {
+  announceLogout(Object.keys(users));
+  location.reload();
+};
+logouts.onmessage = ({ data }) => users[data.api]?.name === data.name && location.reload();
 
 // --- start ---
 
@@ -259,18 +291,10 @@ byId("search").elements.hidden.onchange = ({ target }) => {
   reload();
 };
 addEventListener("hashchange", () => location.hash !== shownHash && route());
-addEventListener("login", () => {
-  notify("");
-  useSpace(directories.space);
-  live.subscribe();
-  views.refresh();
-  views.countLayers();
-  reload();
-});
 setTheme();
 // For TTLs, highlights and polled directories.
 setInterval(() => document.hidden || drawKeysSoon(), 1000);
-tree.use(directories);
+useSpace(v2);
 pollCluster((latest, isConnected) => {
   status = latest;
   setConnected("member", isConnected);

@@ -1,0 +1,78 @@
+"""What the web UI has read for a user ends with that user's login."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.server.webui.conftest import click, go_to, log_in, protect, reload, row, visit
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def prompt_for_login(page):
+    """Open the dialog as a denied request does."""
+    page.evaluate("import('/ui/dialog.js').then(({ login }) => void login('v2'))")
+
+
+def open_as(page, cluster, user, path):
+    visit(page, f"{cluster.urls[0]}/ui/#{path}")
+    reload(page)
+    log_in(page, user, "pw")
+    expect(page.locator("#user")).to_have_text(user)
+
+
+def test_the_next_user_sees_nothing_that_was_read_before(page, cluster):
+    client = cluster.client()
+    client.set("/vault/token", "secret-1")
+    client.set("/vault/token", "secret-2")
+    client.set("/vault/secret-name", "")
+    protect(page, cluster)
+    open_as(page, cluster, "root", "/vault/token")
+    expect(page.locator("#changes")).to_contain_text("secret-2")
+    expect(page.locator("#chosen")).to_contain_text("secret-1")
+    page.get_by_label("Search all names").fill("name")
+    expect(row(page, "/vault/secret-name")).to_be_visible()
+    # The old data must not wait for the responses that replace it.
+    page.route("**/ui/names/**", lambda route: None)
+
+    prompt_for_login(page)
+    log_in(page, "alice", "pw")
+
+    expect(page.locator("#user")).to_have_text("alice")
+    assert "secret" not in page.content()
+    page.unroute_all(behavior="ignoreErrors")
+    expect(page.locator("#notice")).to_contain_text("Permission denied for alice")
+    assert "secret" not in page.content()
+
+
+def test_log_out_ends_the_login_in_all_tabs_of_that_user(page, cluster):
+    cluster.client().set("/app/a", "secret")
+    protect(page, cluster)
+    expect(page.get_by_role("button", name="Log out")).to_be_hidden()
+    second, of_alice = page.context.new_page(), page.context.new_page()
+    for tab, user in ((of_alice, "alice"), (second, "root"), (page, "root")):
+        tab.bring_to_front()
+        open_as(tab, cluster, user, "/app/a")
+        expect(tab.locator("#value")).to_have_text("secret")
+
+    click(page, "Log out")
+
+    for tab in (page, second):
+        expect(tab.get_by_role("dialog")).to_contain_text("requires a user name")
+        assert "secret" not in tab.content()
+    expect(of_alice.locator("#value")).to_have_text("secret")
+
+
+def test_a_login_keeps_the_text_of_a_denied_edit(page, cluster):
+    cluster.client().set("/app/a", "1")
+    protect(page, cluster, guest_reads=True)
+    go_to(page, "/app/a")
+    click(page, "Edit")
+    page.get_by_label("Value of /app/a").fill("typed")
+    click(page, "Save")
+    log_in(page, "alice", "pw")
+    expect(page.locator(".editor")).to_contain_text("Permission denied.")
+    click(page, "Save")
+    log_in(page, "root", "pw")
+    expect(page.locator("#value")).to_have_text("typed")
