@@ -1,5 +1,7 @@
 // HTTP requests to the member that serves this page, and their errors.
 
+import { parseJson } from "./bytes.js";
+
 const COMPARE_FAILED = 101;
 const CONFLICTS = [100, COMPARE_FAILED, 105, 108]; // also: not found, exists, not empty
 
@@ -109,7 +111,7 @@ export async function request(
 }
 
 export async function getJson(url, options) {
-  return receive((await request("GET", url, options)).json());
+  return parseJson(await receive((await request("GET", url, options)).text()));
 }
 
 /** The documents of a streamed response, one per line, in batches as they arrive. */
@@ -122,7 +124,7 @@ export async function* jsonLines(response) {
     const lines = value.split("\n");
     lines[0] = rest + lines[0];
     rest = lines.pop();
-    const documents = lines.filter(Boolean).map((line) => JSON.parse(line));
+    const documents = lines.filter(Boolean).map(parseJson);
     if (documents.length) yield documents;
   }
 }
@@ -131,6 +133,3 @@ export async function* jsonLines(response) {
 export function secondsLeft(node) {
   return node?.ttl === undefined ? null : Math.ceil(node.ttl - (Date.now() - node.readAt) / 1000);
 }
-
-/** Whether a value is what is stored: bytes that are not UTF-8 have been replaced. */
-export const isText = (value) => !value.includes("\ufffd");
