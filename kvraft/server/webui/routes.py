@@ -173,7 +173,9 @@ def _parse_name_query(query: bytes) -> NameQuery:
     """Parse the query of a request for names. Raises ValueError."""
     from urllib.parse import parse_qs
 
-    given = {name: values[0] for name, values in parse_qs(query, max_num_fields=MAX_FIELDS).items()}
+    # Given bytes, `parse_qs` accepts only ASCII. Latin-1 preserves every byte.
+    fields = parse_qs(query.decode("latin-1"), encoding="latin-1", max_num_fields=MAX_FIELDS)
+    given = {name.encode("latin-1"): values[0].encode("latin-1") for name, values in fields.items()}
     limit = int(given.get(b"limit", MAX_NAMES))
     if limit < 1:
         raise ValueError(f"limit {limit} is less than 1")

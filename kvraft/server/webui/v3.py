@@ -10,13 +10,15 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.index import PAGE_KEYS, prefix_end
 from kvraft.core.mvcc.messages import READ, EmptyRequest, KeyValue
 from kvraft.core.mvcc.slices import Meter, Steps
 from kvraft.core.replica.renewals import MAX_REQUEST_LEASES, LeaseReply
+from kvraft.core.store.text_search import TextSearch
 from kvraft.core.store.view import PREVIEW_BYTES
 from kvraft.lib.system import loops
 from kvraft.server.v3.call import Call, Method, untyped
@@ -120,17 +122,18 @@ def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> S
 
 def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
     prefix, revision = request.prefix, keyspace.revision
-    # Unlike `in`, a regular expression finds literal text in linear time for every input.
-    search = re.compile(re.escape(request.text[:MAX_TEXT_BYTES].lower())).search
+    search = TextSearch(request.text)
     for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
         for record in page.records(low, high, revision):
             value = record.value if request.in_values else b""
-            if search(record.key.lower()) or search(value.lower()):
-                listing.rows.append(_key_row(record, len(prefix)))
-            if listing.meter.spend(1 + (len(record.key) + len(value)) // SCANNED_BYTES_PER_US):
-                if not listing.flush():
-                    return
-                yield
+            for piece in chain(search.pieces(record.key), search.pieces(value)):
+                if listing.meter.spend(1 + len(piece) // SCANNED_BYTES_PER_US):
+                    if not listing.flush():
+                        return
+                    yield
+                if search.matches(piece):
+                    listing.rows.append(_key_row(record, len(prefix)))
+                    break
         yield
 
 
@@ -222,6 +225,8 @@ def _read(
 
 
 async def _names(request: NamesRequest, call: Call) -> list[bytes]:
+    if len(request.text) > MAX_TEXT_BYTES:
+        raise RpcError(Code.INVALID_ARGUMENT, f"the text is longer than {MAX_TEXT_BYTES} bytes")
     limit = request.limit if 0 < request.limit < MAX_NAMES else MAX_NAMES
     scan = _matches if request.text else _children
     return await call.backend.run(_read(call, request.prefix, limit, scan, request))

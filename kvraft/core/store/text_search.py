@@ -1,0 +1,39 @@
+"""The web UI's search for a text in keys and values, regardless of letter case.
+
+Keys and values are bytes. Those that are not UTF-8 match only themselves.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kvraft.core.store.limits import VIEW_CHUNK_BYTES
+
+# Folding shrinks a character by at most this factor: the Kelvin sign becomes `k`.
+_MAX_SHRINKING: Final = 3
+
+
+class TextSearch:
+    """A search for one text. An ASCII text needs no decoding of the data, so it is faster."""
+
+    def __init__(self, text: bytes) -> None:
+        self._is_ascii = text.isascii()
+        folded = self._fold(text)
+        # A regex search takes linear time, whereas `in` can take quadratic time.
+        self._search = re.compile(re.escape(folded)).search
+        self._overlap = _MAX_SHRINKING * len(folded)
+
+    def pieces(self, data: bytes) -> Iterator[bytes]:
+        """Split data so that each match lies within one piece."""
+        for begin in range(0, max(1, len(data) - self._overlap), VIEW_CHUNK_BYTES):
+            yield data[begin : begin + VIEW_CHUNK_BYTES + self._overlap]
+
+    def matches(self, piece: bytes) -> bool:
+        return self._search(self._fold(piece)) is not None
+
+    def _fold(self, data: bytes) -> bytes:
+        if self._is_ascii or data.isascii():
+            return data.lower()
+        return data.decode("utf-8", "surrogateescape").casefold().encode("utf-8", "surrogateescape")

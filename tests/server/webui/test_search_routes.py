@@ -1,0 +1,40 @@
+"""The members' search for the web UI, in both APIs."""
+
+from __future__ import annotations
+
+import json
+from urllib.parse import urlencode
+from urllib.request import urlopen
+
+import pytest
+
+from kvraft.core.store.limits import VIEW_CHUNK_BYTES
+from kvraft.core.store.text_search import TextSearch
+from tests.server.webui.conftest import with_v3
+from tests.server.webui.demo import b64, call, put
+
+
+@with_v3
+def test_text_in_any_script_is_found_in_either_case(cluster):
+    (url,) = cluster.urls
+    for key, value in {"café": "", "ÉCOLE": "", "cafe": "日本", "road": "ΟΔΟΣ"}.items():
+        cluster.shared_client.set(f"/{key}", value)
+        put(url, key, value)
+    for text, expected in {"é": ["café", "ÉCOLE"], "日本": ["cafe"], "οδος": ["road"]}.items():
+        for typed in (text, text.upper()):
+            with urlopen(f"{url}/ui/names/?values=1&{urlencode({'text': typed})}") as response:
+                assert [row[0] for row in json.load(response)["names"]] == expected
+            rows = call(url, "v3readonly/ui/names", text=b64(typed), in_values=True)["names"]
+            assert [row[0].encode("latin-1").decode() for row in rows] == expected
+
+
+@pytest.mark.parametrize("before_end", range(1, 9))
+def test_a_match_may_cross_the_end_of_a_piece(before_end):
+    search = TextSearch("ékk".encode())
+    data = b"\xff" * (VIEW_CHUNK_BYTES - before_end) + "É\u212a\u212a".encode() + b"x" * 100
+    assert any(map(search.matches, search.pieces(data)))
+
+
+def test_a_byte_that_is_not_utf8_matches_only_itself():
+    search = TextSearch(b"\xc9")
+    assert [search.matches(data) for data in (b"a\xc9b", b"\xe9", b"\xff")] == [True, False, False]
