@@ -1,9 +1,9 @@
 // All changes of all keys, as one user may see them.
 //
 // An event is `{action, path, node, prevNode, isDeletion, isTruncated, time}`; `time` is null if it
-// happened before the stream was opened.
+// happened while the stream was not open.
 
-import { ApiError, jsonLines, request, sleep } from "./api.js";
+import { ApiError, getJson, jsonLines, request, sleep } from "./api.js";
 import { pathOf } from "./paths.js";
 import * as v3 from "./v3.js";
 
@@ -13,7 +13,8 @@ const RETRY_MS = 1000; // when the member is unreachable
 const MAX_BACKOFF_MS = 16000; // when more happens than a browser can follow
 const STABLE_MS = 10000; // a stream that lasts this long resets the backoff
 const RECENT_REVISIONS = 100n; // that a v3 stream starts with
-const HISTORY_CLEARED = 401;
+const HISTORY_CLEARED = 401; // v2's error code
+const COMPACTED = 11; // v3's
 const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
 
 /**
@@ -23,7 +24,7 @@ const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
  * stream, unless `signal` is aborted too.
  */
 export async function follow(api, user, listener, signal) {
-  const cursor = { next: null, firstIndex: null }; // the next event; the store when it began
+  const cursor = { next: null }; // the index of the next event
   let backoffMs = RETRY_MS;
   while (!signal.aborted) {
     const openedAt = Date.now();
@@ -70,7 +71,6 @@ async function watchV2(cursor, listener, options) {
     return !isFirst;
   }
   const index = Number(response.headers.get("X-Etcd-Index"));
-  cursor.firstIndex ??= index;
   listener.connected(true);
   if (cursor.next > index + 1) {
     response.body.cancel(); // the member has restarted with an empty store
@@ -82,7 +82,7 @@ async function watchV2(cursor, listener, options) {
     listener.events(
       events.map(({ action, node, prevNode }) => {
         const path = pathOf(node.key, DELETIONS.has(action) ? prevNode?.dir : node.dir);
-        return makeEvent(action, path, node, prevNode, cursor);
+        return makeEvent(action, path, node, prevNode, index);
       }),
     );
   }
@@ -93,7 +93,7 @@ async function watchV3(cursor, listener, options) {
   const index = BigInt(
     (await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options)).header.revision,
   );
-  cursor.firstIndex ??= index;
+  const isFirst = cursor.next === null;
   cursor.next ??= index > RECENT_REVISIONS ? index - RECENT_REVISIONS : 1n;
   if (cursor.next > index + 1n) {
     cursor.next = index + 1n; // the member has restarted with an empty store
@@ -110,7 +110,7 @@ async function watchV3(cursor, listener, options) {
       if (!result) return false; // an error; the next request reports it if it lasts
       if (result.compact_revision) {
         cursor.next = BigInt(result.compact_revision);
-        return cursor.next > cursor.firstIndex + 1n;
+        return !isFirst || cursor.next > index + 1n;
       }
       if (result.canceled) {
         throw new ApiError(
@@ -132,7 +132,8 @@ async function watchV3(cursor, listener, options) {
             v3.pathOfKey(atob(kv.key)),
             v3.nodeOf(kv),
             prev_kv && v3.nodeOf(prev_kv),
-            cursor,
+            index,
+            kv.key,
           );
         }),
       );
@@ -141,21 +142,46 @@ async function watchV3(cursor, listener, options) {
   return false;
 }
 
-function makeEvent(action, path, node, prevNode, { firstIndex }) {
-  const time = node.modifiedIndex > firstIndex ? Date.now() : null;
+/** `openedIndex` is the store's index when the stream was opened. */
+function makeEvent(action, path, node, prevNode, openedIndex, v3Key) {
+  const time = node.modifiedIndex > openedIndex ? Date.now() : null;
+  const source = { index: node.modifiedIndex, v3Key };
   const flags = { isDeletion: DELETIONS.has(action), isTruncated: isLong(node) };
   return {
     action,
     path,
-    node: { ...truncate(node), readAt: Date.now() },
-    prevNode: truncate(prevNode),
+    node: { ...truncate(node, source), readAt: Date.now() },
+    prevNode: truncate(prevNode, source),
     time,
     ...flags,
   };
 }
 
 const isLong = (node) => (node?.bytes ?? node?.value)?.length > MAX_CHARACTERS;
-const truncate = (node) =>
-  isLong(node)
-    ? { ...node, value: node.value.slice(0, MAX_CHARACTERS), bytes: undefined, isTruncated: true }
-    : node;
+
+function truncate(node, source) {
+  if (!isLong(node)) return node;
+  const [value, size] = [
+    node.value.slice(0, MAX_CHARACTERS),
+    node.size ?? new Blob([node.value]).size,
+  ];
+  return { ...node, value, size, bytes: undefined, isTruncated: true, source };
+}
+
+/** A node with its whole value, which the server is asked for if an event has truncated it. */
+export async function readWhole(node) {
+  if (!node.isTruncated) return node;
+  const { index, v3Key } = node.source;
+  const isPrevious = node.modifiedIndex < index;
+  try {
+    if (v3Key) {
+      const revision = isPrevious ? index - 1n : index;
+      return v3.nodeOf((await v3.call("kv/range", { key: v3Key, revision })).kvs[0]);
+    }
+    const event = await getJson(`/v2/keys/?wait=true&recursive=true&waitIndex=${index}`);
+    return isPrevious ? event.prevNode : event.node;
+  } catch (error) {
+    if (error.code !== (v3Key ? COMPACTED : HISTORY_CLEARED)) throw error;
+    throw new Error("The server no longer has this value.");
+  }
+}
