@@ -36,7 +36,7 @@ def test_seven_tabs_share_one_stream(page, cluster):
     client.set("/a", "2")
     for tab in tabs:
         expect(tab.locator("#value")).to_have_text("2")
-        expect(tab.locator("#changes li")).to_have_count(2)
+        expect(tab.locator("#changes .badge")).to_have_count(2)
         expect(tab.locator("#notice")).to_be_hidden()
 
 
@@ -62,7 +62,7 @@ def test_tab_without_shared_workers_watches_only_while_visible(page, cluster):
     expect(row(page, "b")).to_be_visible()
     client.set("/a", "3")
     expect(page.locator("#value")).to_have_text("3")
-    expect(page.locator("#changes li")).to_have_count(4)
+    expect(page.locator("#changes .badge")).to_have_count(4)
 
 
 def test_keys_are_reloaded_if_a_new_cluster_takes_over_the_port(page, cluster):

@@ -1,12 +1,14 @@
-// The list of changes, newest first, and the history of each key.
+// The list of changes, newest first, and the history of each key. The list says where it begins,
+// and where it has a gap.
 
-import { badge, h, hint, render, shortened, throttle } from "./dom.js";
+import { badge, button, count, h, hint, render, shortened, throttle } from "./dom.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
 
 const MAX_EVENTS = 1000; // as many as the server keeps
-const MAX_ROWS = 200;
+const FIRST_ROWS = 200; // drawn until the user asks for the rest
 const DRAW_MS = 250;
+const GAP = {}; // among the events, stands for those that were missed
 const LABELS = {
   create: "created",
   update: "updated",
@@ -18,8 +20,11 @@ const LABELS = {
 
 export class Changes {
   #events = [];
+  #paused = null; // the events that are shown during a pause
   #directory = null;
-  #isPaused = false;
+  #indexName;
+  #maxRows;
+  #isDenied = false;
   #drawSoon = throttle(DRAW_MS, () => this.#draw());
 
   constructor(box, open) {
@@ -41,20 +46,34 @@ export class Changes {
   }
 
   /** Show the changes in one directory, or none if it is null. */
-  show(directory, label) {
+  show(directory, label, indexName) {
     this.#directory = directory;
+    this.#indexName = indexName;
+    this.#maxRows = FIRST_ROWS;
     this.title.textContent = `Changes in ${label}`;
     this.#draw();
   }
 
   clear() {
     this.#events = [];
+    this.#paused &&= [];
     this.#draw();
+  }
+
+  /** Whether the user may not watch. */
+  setDenied(isDenied) {
+    if (isDenied === this.#isDenied) return;
+    this.#isDenied = isDenied;
+    this.#draw();
+  }
+
+  markGap() {
+    this.apply([GAP]);
   }
 
   apply(events) {
     this.#events = this.#events.concat(events).slice(-MAX_EVENTS);
-    if (!this.#isPaused) this.#drawSoon();
+    if (!this.#paused) this.#drawSoon();
   }
 
   /** All known events of a key. */
@@ -63,23 +82,44 @@ export class Changes {
   }
 
   #togglePause() {
-    this.#isPaused = !this.#isPaused;
-    this.pause.setAttribute("aria-pressed", String(this.#isPaused));
-    this.pause.textContent = this.#isPaused ? "Resume" : "Pause";
+    this.#paused = this.#paused ? null : this.#events;
+    this.pause.setAttribute("aria-pressed", String(this.#paused !== null));
+    this.pause.textContent = this.#paused ? "Resume" : "Pause";
     this.#draw();
   }
 
   #draw() {
-    if (this.#directory === null) return render(this.list);
+    const [rows, end] = this.#directory === null ? [] : this.#content();
+    render(this.list, rows, h("li", { class: "hint" }, end));
+  }
+
+  /** The rows, and what follows the last. */
+  #content() {
+    if (this.#isDenied) {
+      return [[], "This list needs permission to read all keys."];
+    }
+    const events = this.#paused ?? this.#events;
     const text = this.filter.value;
     const matches = ({ path, node }) =>
       path.startsWith(this.#directory) && (path.includes(text) || node.value?.includes(text));
-    const rows = this.#events
-      .filter(matches)
-      .slice(-MAX_ROWS)
-      .reverse()
-      .map((event) => this.#row(event));
-    render(this.list, rows.length ? rows : h("li", { class: "hint" }, "No changes yet."));
+    const listed = events
+      .filter((event) => event === GAP || matches(event))
+      .filter((event, at, all) => event !== all[at + 1]) // adjacent gaps are one
+      .reverse();
+    const rows = listed
+      .slice(0, this.#maxRows)
+      .map((event) => (event === GAP ? gapRow() : this.#row(event)));
+    const older = listed.length - rows.length;
+    const showAll = () => {
+      this.#maxRows = MAX_EVENTS;
+      this.#draw();
+    };
+    if (older)
+      return [rows, button(`Show ${count(older, "older change")}`, showAll, { class: "link" })];
+    const first = events.find((event) => event !== GAP);
+    if (!first) return [rows, !rows.length && "No recent changes."];
+    const start = `${this.#indexName} ${first.node.modifiedIndex}`;
+    return [rows, rows.length ? `The list begins at ${start}.` : `No such changes since ${start}.`];
   }
 
   #row({ action, path, node, prevNode, isDeletion, time }) {
@@ -87,7 +127,7 @@ export class Changes {
       isDirectory(path) ? hint("directory") : preview(of.value ?? "", of.size);
     return h(
       "li",
-      { title: `index ${node.modifiedIndex}` },
+      { title: `${this.#indexName} ${node.modifiedIndex}` },
       h("span", { class: "when" }, time === null ? "earlier" : timeFormat.format(time)),
       badge(LABELS[action] ?? action, toneOf(isDeletion, prevNode)),
       h(
@@ -101,6 +141,8 @@ export class Changes {
     );
   }
 }
+
+const gapRow = () => h("li", null, badge("gap", "warn"), "Changes were missed here.");
 
 function toneOf(isDeletion, prevNode) {
   if (isDeletion) return "bad";

@@ -63,8 +63,8 @@ export class Live {
   }
 
   #resume() {
-    this.subscribe();
     this.#listener.missed();
+    this.subscribe();
   }
 
   async #receive({ subscription, events, hasMissed, isConnected, isDenied }) {

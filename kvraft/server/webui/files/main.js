@@ -118,9 +118,19 @@ const live = new Live({
     for (const part of [changes, directories, selection, search]) part.apply(list);
     drawKeysSoon();
   },
-  connected: (isConnected) => setConnected("changes", isConnected),
-  denied: () => reload().then(() => sleep(DENIED_MS)),
-  missed: reload,
+  connected(isConnected) {
+    if (isConnected) changes.setDenied(false);
+    setConnected("changes", isConnected);
+  },
+  denied() {
+    changes.setDenied(true);
+    setConnected("changes", true); // a denial is a response
+    return reload().then(() => sleep(DENIED_MS));
+  },
+  missed() {
+    changes.markGap();
+    return reload();
+  },
 });
 
 function drawKeys() {
@@ -214,7 +224,7 @@ async function route() {
   views.show(view);
   drawOverview();
   const directory = directoryOf(path);
-  changes.show(directory, directory !== null && displayName(space, directory));
+  changes.show(directory, directory !== null && displayName(space, directory), space.indexName);
   directories.retain((each) => each === path || tree.isExpanded(each));
   if (path === null) tree.list.moveTo(null);
   await Promise.all([selection.show(directories, path), revealSelection()]);
