@@ -41,7 +41,7 @@ def test_a_long_value_that_was_shown_can_be_restored(page, cluster, link):
     expect(page.locator("#value")).to_have_text(value)
 
 
-def test_a_value_older_than_the_history_is_offered_unless_it_is_truncated(page, cluster):
+def test_a_value_older_than_the_history_can_be_restored(page, cluster):
     client = cluster.client()
     client.set("/short", "old")
     client.set("/long", "long" * 5000)
@@ -53,11 +53,12 @@ def test_a_value_older_than_the_history_is_offered_unless_it_is_truncated(page, 
         client.set(f"/{name}", f"typo in {name}")
     page.add_init_script("delete window.SharedWorker")  # it may still have the first events
     visit(page, cluster.urls[0])
-    for name, buttons in (("short", ["Diff", "Restore"]), ("long", [])):
+    for name, value in (("short", "old"), ("long", "long" * 5000)):
         open_key(page, name)
         expect(page.locator("#value")).to_have_text(f"typo in {name}")
-        expect(page.locator("summary")).to_have_text("Earlier values (1)")
-        expect(page.locator("details button")).to_have_text(buttons)
+        page.get_by_text("Earlier values (1)").click()
+        click(page, "Restore")
+        expect(page.locator("#value")).to_have_text(value)
 
 
 def test_a_refreshed_ttl_is_not_a_conflict_but_a_new_value_is(page, cluster):

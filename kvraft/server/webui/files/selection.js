@@ -1,9 +1,9 @@
-// The selected key with its value and history, or the selected directory with its table.
+// The selected key with its value, or the selected directory with its table.
 
 import { createKey, menuActions } from "./actions.js";
 import { secondsLeft } from "./api.js";
 import { isText } from "./bytes.js";
-import { confirmRisk, withLogin } from "./dialog.js";
+import { withLogin } from "./dialog.js";
 import {
   badge,
   button,
@@ -16,7 +16,6 @@ import {
   count,
   emptyState,
   h,
-  hint,
   icon,
   loadingState,
   number,
@@ -24,22 +23,14 @@ import {
   render,
   throttle,
 } from "./dom.js";
-import { changeKey, confirmValue, Editor, isRefresh } from "./editor.js";
+import { Editor, isRefresh } from "./editor.js";
 import { ancestorsOf, deletes, isDirectory, nameOf } from "./paths.js";
 import { DirectoryTable } from "./table.js";
-import {
-  diff,
-  formatJson,
-  hexDump,
-  highlight,
-  isBinary,
-  MAX_FORMATTED,
-  preview,
-} from "./values.js";
+import { formatJson, hexDump, highlight, isBinary, MAX_FORMATTED } from "./values.js";
+import { Versions } from "./versions.js";
 
 const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTLs and renewed leases
 const MAX_POLLED_KEYS = 2000; // a larger hidden directory is read only once, to spare the member
-const MAX_VERSIONS = 50; // listed of one key
 
 /** v3 counts all keys below a directory; v2 knows only its children. */
 function describe({ entries, complete, isV3 }) {
@@ -57,15 +48,14 @@ export class Selection {
   #directories;
   #node; // of a key; undefined before it is read, null if there is none
   #error = null; // of the last read
-  #revisions = { nodes: [] };
-  #replaced = []; // the nodes that were shown before this one
+  #versions;
   #hasNamesake = false; // a missing v3 key is also the name of a directory
   #needsFocus = false; // the focused element has been removed
   #hasWritten = false; // the user has changed this key since opening it
   #pendingReads = 0;
   #isReadingLeases = false;
   #editor = null;
-  #options = {}; // what the user has chosen for this key: isRaw, isWhole, and the index of a diff
+  #options = {}; // what the user has chosen for this key: isRaw and isWhole
   #box = byId("details");
   // The event of the user's own write can cause this read; see `#reloadAfterWrite`.
   #reloadSoon = throttle(POLL_MS, () => this.reload({ quorum: this.#hasWritten }));
@@ -102,8 +92,12 @@ export class Selection {
     this.#directories = directories;
     this.#node = undefined;
     this.#error = null;
-    this.#revisions = { nodes: [] };
-    this.#replaced = [];
+    const path = this.path;
+    this.#versions = new Versions(this.#space, path, {
+      history: this.history,
+      draw: this.#drawSoon,
+      reload: () => path === this.path && this.#reloadAfterWrite().then(this.relist),
+    });
     this.#hasNamesake = false;
     this.#hasWritten = false;
     this.#options = {};
@@ -132,12 +126,12 @@ export class Selection {
       if (node?.dir) return await this.open(`${path}/`, { replace: true });
       const needsRevisions = this.#node === undefined && !isDirectory(path);
       this.#setNode(node);
-      const revisions = needsRevisions ? await space.revisions(path, node) : this.#revisions;
+      if (needsRevisions) await this.#versions.readOlder();
       const namesake =
         node === null &&
         space.api === "v3" &&
         (await space.summarize(`${path}/`).catch(() => null));
-      if (isCurrent()) [this.#revisions, this.#hasNamesake] = [revisions, namesake?.count > 0];
+      if (isCurrent()) this.#hasNamesake = namesake?.count > 0;
     } catch (error) {
       if (!isCurrent()) return;
       this.#error = error;
@@ -168,7 +162,7 @@ export class Selection {
   #setNode(node) {
     const old = this.#node;
     if (old?.modifiedIndex && old.modifiedIndex !== node?.modifiedIndex && !isRefresh(old, node)) {
-      this.#replaced = [old, ...this.#replaced].slice(0, MAX_VERSIONS);
+      this.#versions.add(old);
       if (!node && this.path.includes("/_")) this.relist();
     }
     this.#node = node;
@@ -241,7 +235,9 @@ export class Selection {
       this.#box,
       header,
       this.#content(node, directory),
-      node === undefined || directory ? null : this.#versions(),
+      node !== undefined &&
+        !directory &&
+        this.#versions.element(node, this.#box.querySelector("details")?.open),
     );
     if (node === undefined || !this.#needsFocus) return;
     this.#needsFocus = false;
@@ -370,53 +366,6 @@ export class Selection {
     this.draw();
   }
 
-  /** Earlier values, newest first, each with its difference from the current one on request. */
-  #versions() {
-    const history = this.history(this.path);
-    // For each index, the last source wins: only events are truncated.
-    const known = [
-      ...history.flatMap((event) => (event.prevNode ? [{ node: event.prevNode }, event] : event)),
-      ...[...this.#replaced, ...this.#revisions.nodes].map((node) => ({ node })),
-    ];
-    // In v2, every set creates the key anew.
-    const first = this.#node?.version ? this.#node.createdIndex : 0;
-    const byIndex = new Map(
-      known
-        .filter(({ node }) => node.modifiedIndex >= first)
-        .map((event) => [event.node.modifiedIndex, event]),
-    );
-    byIndex.delete(this.#node?.modifiedIndex);
-    const events = [...byIndex.values()]
-      .sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1))
-      .filter(({ action, node }, at, all) => action || !isRefresh(all[at + 1]?.node, node))
-      .slice(0, MAX_VERSIONS);
-    const row = ({ node, isDeletion }) => {
-      const isComplete = !isDeletion && !node.isTruncated;
-      const isOpen = isComplete && this.#node && this.#options.diffIndex === node.modifiedIndex;
-      const toggleDiff = () => this.#choose({ diffIndex: isOpen ? null : node.modifiedIndex });
-      return h(
-        "li",
-        null,
-        badge(`${this.#space.indexName} ${node.modifiedIndex}`),
-        isDeletion ? hint("deleted") : preview(node.value, node.size),
-        isComplete &&
-          this.#node &&
-          h("button", { "aria-expanded": String(Boolean(isOpen)), onclick: toggleDiff }, "Diff"),
-        isComplete &&
-          canEdit &&
-          (node.bytes || isText(node.value)) &&
-          button("Restore", () => this.run(() => this.#restore(node))),
-        isOpen ? diff(node, this.#node) : null,
-      );
-    };
-    const summary = h("summary", null, `Earlier values (${events.length})`);
-    const isCompacted = this.#revisions.isCompacted && this.#node?.version > events.length + 1;
-    const rows = events.map(row);
-    if (isCompacted)
-      rows.push(h("li", { class: "hint" }, "A compaction has discarded older values."));
-    return rows.length ? h("details", { class: "card" }, summary, h("ol", null, rows)) : null;
-  }
-
   // --- changes ---
 
   /** Run one of actions.js, go where it leads, and show its result or error. */
@@ -432,20 +381,6 @@ export class Selection {
     } catch (error) {
       this.fail(error);
     }
-  }
-
-  async #restore({ value, bytes, expiration, lease }) {
-    const [space, path, base] = [this.#space, this.path, this.#node];
-    const warning = "The key is created again without a TTL or lease, so it never expires.";
-    const confirmed =
-      !base && (expiration || lease)
-        ? confirmRisk(`Restore ${path} permanently?`, warning, "Restore")
-        : confirmValue(base, value);
-    if (!(await confirmed)) return;
-    // The rows will shift, so a second Enter would restore another value.
-    byId("chosen").focus({ preventScroll: true });
-    await changeKey(space, path, base, bytes ? { bytes } : { value });
-    return {};
   }
 
   #edit() {

@@ -1,11 +1,10 @@
-// Displays values: highlighted JSON, hex dumps, previews and differences.
+// Displays values: highlighted JSON, hex dumps and previews.
 
 import { isText } from "./bytes.js";
 import { byteSize, h, hint } from "./dom.js";
 import { hex } from "./v3.js";
 
 export const MAX_FORMATTED = 65536; // characters of a value; a longer one is shown as stored
-const MAX_DIFF_LINES = 200; // of each side
 const TOKEN = /"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 
 /**
@@ -85,50 +84,4 @@ export function commonEnds(a, b) {
   while (start < shorter && a[start] === b[start]) start++;
   while (end < shorter - start && a.at(-1 - end) === b.at(-1 - end)) end++;
   return [start, end];
-}
-
-function linesOf({ value, bytes }) {
-  if (bytes && isBinary(value)) return hexDump(bytes.slice(0, MAX_FORMATTED)).split("\n");
-  return (
-    (value.length <= MAX_FORMATTED && formatJson(value)) ||
-    value.slice(0, MAX_FORMATTED)
-  ).split("\n");
-}
-
-/** The lines that differ between two nodes, with two lines of context. */
-export function diff(before, after) {
-  const [a, b] = [linesOf(before), linesOf(after)];
-  const [start, end] = commonEnds(a, b);
-  const [removed, added] = [a, b].map((lines) => lines.slice(start, lines.length - end));
-  const isPartial =
-    Math.max(removed.length, added.length) > MAX_DIFF_LINES ||
-    Math.max(before.size, after.size) > MAX_FORMATTED;
-  const tail = isPartial
-    ? ["… (only the start was compared)"]
-    : a.slice(a.length - end).slice(0, 2);
-  const rows = [
-    ...a.slice(Math.max(0, start - 2), start).map((line) => h("span", null, line)),
-    ...alignLines(removed.slice(0, MAX_DIFF_LINES), added.slice(0, MAX_DIFF_LINES)),
-    ...tail.map((line) => h("span", null, line)),
-  ];
-  return h("pre", { class: "diff" }, rows);
-}
-
-/** Align two lists of lines by their longest common subsequence. */
-function* alignLines(a, b) {
-  const common = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
-  for (let i = a.length - 1; i >= 0; i--) {
-    for (let j = b.length - 1; j >= 0; j--) {
-      common[i][j] =
-        a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
-    }
-  }
-  for (let i = 0, j = 0; i < a.length || j < b.length; ) {
-    if (a[i] === b[j]) {
-      yield h("span", null, a[i++]);
-      j++;
-    } else if (j === b.length || (i < a.length && common[i + 1][j] >= common[i][j + 1]))
-      yield h("del", null, a[i++]);
-    else yield h("ins", null, b[j++]);
-  }
 }

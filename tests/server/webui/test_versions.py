@@ -1,0 +1,60 @@
+"""Each earlier value that the server has can be restored, and its row stays where it is."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.server.webui.conftest import click, go_to, values, with_v3
+from tests.server.webui.demo import b64, call, put
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def version(page, value):
+    return page.locator("details li").filter(has=page.get_by_text(value, exact=True))
+
+
+def test_restore_stays_under_the_pointer_while_the_key_changes(page, cluster):
+    client = cluster.client()
+    for value in ("older", "aimed at", "current"):
+        client.set("/a", value)
+    page.set_viewport_size({"width": 1000, "height": 800})  # the value is above the list
+    go_to(page, "/a")
+    page.get_by_text("Earlier values (2)").click()
+    version(page, "aimed at").get_by_text("Restore").hover()
+    client.set("/a", "newer")
+    client.set("/a", "many\n" * 9)
+    expect(page.locator("#value")).to_contain_text("many")
+    page.mouse.down()
+    page.mouse.up()
+    expect(page.locator("#value")).to_have_text("aimed at")
+    click(page, "Show 3 newer")
+    expect(page.locator("details li")).to_have_count(5)
+
+
+def test_a_failed_restore_shows_its_error(page, cluster):
+    client = cluster.client()
+    for value in "12":
+        client.set("/a", value)
+    go_to(page, "/a")
+    page.get_by_text("Earlier values (1)").click()
+    page.route("**/v2/keys/a?prevIndex=*", lambda route: route.abort())
+    click(page, "Restore")
+    expect(version(page, "1").get_by_role("alert")).to_contain_text("Cannot reach the member.")
+    assert values(client) == {"/a": "2"}
+
+
+@with_v3
+def test_all_v3_values_from_before_a_deletion_can_be_reached(page, cluster):
+    (url,) = cluster.urls
+    for number in range(25):
+        put(url, "a", f"value {number}")
+    call(url, "v3/kv/deleterange", key=b64("a"))
+    for _ in range(101):  # the list of changes no longer has the key
+        put(url, "other", "")
+    go_to(page, "!v3:a")
+    page.get_by_text("Earlier values (20+)").click()
+    click(page, "Show older values")
+    version(page, "value 0").get_by_text("Restore").click()
+    expect(page.locator("#value")).to_have_text("value 0")
