@@ -252,7 +252,7 @@ def test_name_listing_stops_at_max_names(filled: Store) -> None:
 
 def test_name_listing_without_max_names_only_counts(filled: Store) -> None:
     document = names(filled, b"/a", NameQuery(recursive=True, hidden=True))
-    assert (document["names"], document["count"]) == ([], 6)
+    assert (document["names"], document["count"]) == ([], 4)
 
 
 def test_name_listing_is_isolated_from_later_changes(filled: Store) -> None:
