@@ -1,56 +1,102 @@
 // The search field above the tree. The member searches, so it finds keys that are not loaded.
 
-import { byId, throttle } from "./dom.js";
-import { deletes } from "./paths.js";
+import { byId, checkbox, h } from "./dom.js";
 
 const DEBOUNCE_MS = 250; // after the last keystroke
+const IDLE_FACTOR = 10; // a slow search is repeated less often, to spare the member
+const MAX_IDLE_MS = 15000;
 const MAX_RESULTS = 200;
 
 /** `space()` is the key space; `onClear` shows the tree again. */
-export function setUpSearch(tree, { space, onClear, fail }) {
+export function setUpSearch(tree, { space, onClear }) {
   const form = byId("search");
-  const { text, values, hidden } = form.elements;
+  const scopeName = h("span");
+  const scopeLabel = checkbox(["only in ", scopeName], { name: "within" });
+  form.append(scopeLabel);
+  const { text, values, hidden, within } = form.elements;
   let controller = new AbortController();
   let timer = 0;
-  let found = null;
-  const showSoon = throttle(0, () => show(true));
+  let openDirectory = null;
+  let scope = null; // the directory that the checkbox `within` names
+  let found = null; // `{directory, entries, complete, index}`
+  let changedAt = 0; // the index of the last change that may affect the results
+  let idleMs = null; // before a change repeats the search; null while a search is due or running
 
-  function show(keepsPlace) {
-    tree.showResults(found?.entries, keepsPlace);
+  const searchedDirectory = () => (within.checked ? scope : tree.top);
+
+  function show(results, keepsPlace, message = "") {
+    found = results;
+    tree.showResults(found, keepsPlace);
     const size = found?.entries.length;
-    byId("found").hidden = !found;
-    if (found)
-      byId("found").textContent = found.complete ? `${size} found` : `first ${size} matches`;
+    const summary = found && (found.complete ? `${size} found` : `first ${size} matches`);
+    byId("found").textContent = summary ?? message;
+    byId("found").hidden = !byId("found").textContent;
+  }
+
+  /** The scope stays while it limits a search, or else opening a result would move it. */
+  function offer(directory = openDirectory) {
+    openDirectory = directory;
+    if (within.checked && text.value) return;
+    scope = directory === space().root ? null : directory;
+    if (scope === null) within.checked = false;
+    scopeLabel.hidden = scope === null;
+    scopeName.textContent = scope;
+  }
+
+  function searchAfter(ms, keepsPlace) {
+    clearTimeout(timer);
+    idleMs = null;
+    timer = setTimeout(() => search(keepsPlace), ms);
+  }
+
+  function repeatIfStale() {
+    if (idleMs !== null && changedAt > found?.index) searchAfter(idleMs, true);
   }
 
   function apply(events) {
-    const later = found && events.filter(({ node }) => node.modifiedIndex > found.index);
-    if (!later?.some(({ isDeletion }) => isDeletion)) return;
-    const { top } = tree;
-    found.entries = found.entries.filter(({ name }) => !later.some((e) => deletes(e, top + name)));
-    showSoon();
+    const directory = searchedDirectory();
+    const last = events.findLast(
+      ({ path }) => path.startsWith(directory) || directory.startsWith(path),
+    );
+    changedAt = last?.node.modifiedIndex ?? changedAt;
+    repeatIfStale();
   }
 
   async function search(keepsPlace) {
     clearTimeout(timer);
     controller.abort(); // a search through all values is work for the member
     controller = new AbortController();
-    const { signal } = controller;
-    try {
-      const query = {
-        text: text.value,
-        values: values.checked,
-        hidden: hidden.checked,
-        limit: MAX_RESULTS,
-      };
-      const latest = text.value ? await space().search(tree.top, query, signal) : null;
-      if (signal.aborted) return;
-      found = latest;
-      show(keepsPlace);
-      if (!found) await onClear();
-    } catch (error) {
-      if (!signal.aborted) await fail(error);
+    [changedAt, idleMs] = [0, null];
+    if (!text.value) {
+      show(null);
+      return onClear();
     }
+    const [{ signal }, directory, startedAt] = [controller, searchedDirectory(), performance.now()];
+    const query = {
+      text: text.value,
+      values: values.checked,
+      hidden: hidden.checked,
+      limit: MAX_RESULTS,
+    };
+    try {
+      const results = await space().search(directory, query, signal);
+      if (signal.aborted) return;
+      show({ ...results, directory }, keepsPlace);
+      idleMs = Math.min(MAX_IDLE_MS, DEBOUNCE_MS + IDLE_FACTOR * (performance.now() - startedAt));
+      repeatIfStale();
+    } catch (error) {
+      if (!signal.aborted) show(null, false, `Cannot search. ${error.message}`);
+    }
+  }
+
+  const repeat = () => text.value && search(true);
+
+  /** Drop what was found for another user or API, and search again. */
+  function restart() {
+    controller.abort();
+    within.checked = false;
+    show(null);
+    repeat();
   }
 
   /** Move the focus to the tree, where keystrokes wait for the results. */
@@ -61,8 +107,8 @@ export function setUpSearch(tree, { space, onClear, fail }) {
   }
 
   form.oninput = () => {
-    clearTimeout(timer);
-    timer = setTimeout(search, DEBOUNCE_MS);
+    offer();
+    searchAfter(DEBOUNCE_MS);
   };
   form.onsubmit = focusResults;
   text.onkeydown = (event) => {
@@ -75,5 +121,5 @@ export function setUpSearch(tree, { space, onClear, fail }) {
     event.preventDefault();
     text.focus();
   });
-  return { apply, repeat: () => text.value && search(true) };
+  return { apply, offer, repeat, restart };
 }

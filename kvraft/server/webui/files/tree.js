@@ -12,7 +12,7 @@ export class Tree {
   #directories;
   #expanded;
   #preopened = null; // a directory that is expanded without a click
-  #results = null; // the entries that a search has found
+  #results = null; // of a search: `{directory, entries}`
   #isRootDenied = false;
 
   constructor(box, { open, fail }) {
@@ -83,9 +83,10 @@ export class Tree {
     if (error) await this.fail(error);
   }
 
-  /** Show the entries that a search has found, or with null the tree again. */
-  showResults(entries, keepsPlace) {
-    this.#results = entries?.sort((a, b) => (a.name < b.name ? -1 : 1));
+  /** Show the results of a search, or with null the tree again. */
+  showResults(results, keepsPlace) {
+    this.#results = results;
+    results?.entries.sort((a, b) => (a.name < b.name ? -1 : 1));
     if (!keepsPlace) {
       this.list.cursor = null;
       this.list.box.scrollTop = 0;
@@ -105,7 +106,8 @@ export class Tree {
       }
     };
     const [top, { api, root }] = [this.top, this.#directories.space];
-    add(top, this.#results ?? this.#directories.get(top)?.entries ?? [], 1);
+    const { entries = [] } = this.#results ?? this.#directories.get(top) ?? {};
+    add(this.#results?.directory ?? top, entries, 1);
     const logIn = button("Log in to see all keys", () => login(api), { class: "link" });
     render(
       byId("scope"),
