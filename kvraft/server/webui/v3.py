@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import json
 import re
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.index import PAGE_KEYS, prefix_end
+from kvraft.core.mvcc.index import MOD_REVISION, PAGE_KEYS, prefix_end
 from kvraft.core.mvcc.messages import READ, EmptyRequest, KeyValue
 from kvraft.core.mvcc.slices import Meter, Steps
 from kvraft.core.replica.renewals import MAX_REQUEST_LEASES, LeaseReply
@@ -36,6 +37,8 @@ MAX_CONTENDERS: Final = 2000
 MAX_LEASES: Final = MAX_REQUEST_LEASES
 # Up to this many keys are listed for each lease, to show what the lease belongs to.
 KEYS_PER_LEASE: Final = 3
+# This limits the versions of a key in one response. The page reads each with a request.
+MAX_REVISIONS: Final = 20
 # About this many bytes are searched or encoded per microsecond.
 SCANNED_BYTES_PER_US: Final = 256
 
@@ -57,6 +60,11 @@ class LeasesRequest(NamedTuple):
     # Without `ids`, the response lists up to MAX_LEASES readable leases with their first keys. With
     # `ids`, it has only the TTLs of those leases.
     ids: Sequence[int] = ()
+
+
+class RevisionsRequest(NamedTuple):
+    key: bytes = b""
+    before: int = 0  # 0: from the newest on
 
 
 class _Listing:
@@ -236,6 +244,22 @@ async def _locks(_: EmptyRequest, call: Call) -> list[bytes]:
     return await call.backend.run(_read(call, None, MAX_CONTENDERS, _contenders, call))
 
 
+async def _revisions(request: RevisionsRequest, call: Call) -> list[bytes]:
+    """List `[revision at which to read it, is a deletion]` for a key's versions, newest first."""
+    store, listing = call.backend.store, _Listing(MAX_REVISIONS)
+    store.rights(call.caller).require_range(READ, request.key)
+    keyspace = store.keyspace
+    versions = keyspace.index.versions(request.key) or []
+    records = versions if isinstance(versions, list) else [versions]
+    # Of the records up to a compaction, only the last can be read, and only at that revision.
+    low = max(0, bisect_right(records, keyspace.compacted, key=MOD_REVISION) - 1)
+    high = bisect_left(records, request.before or keyspace.revision + 1, key=MOD_REVISION)
+    for record in reversed(records[max(low, high - MAX_REVISIONS - 1) : high]):
+        oldest = keyspace.compacted if record.version else 0
+        listing.rows.append([str(max(record.mod_revision, oldest)), not record.version])
+    return listing.finish(keyspace.revision)
+
+
 async def _leases(request: LeasesRequest, call: Call) -> list[bytes]:
     """Unlike LeaseTimeToLive, this needs no quorum. Without one, TTLs may be too short."""
     backend = call.backend
@@ -254,4 +278,5 @@ METHODS: Final = {
     b"ui/leases": Method(LeasesRequest, untyped(_leases)),
     b"ui/names": Method(NamesRequest, untyped(_names)),
     b"ui/locks": Method(EmptyRequest, untyped(_locks)),
+    b"ui/revisions": Method(RevisionsRequest, untyped(_revisions)),
 }

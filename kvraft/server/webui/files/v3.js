@@ -4,12 +4,14 @@
 // is not printable UTF-8 is written `\xNN`. Revisions and lease IDs are BigInts.
 
 import { credentials, receive, request, utf8Bytes } from "./api.js";
+import { NOT_UTF8 } from "./bytes.js";
 import { encodePath, isDirectory } from "./paths.js";
 
 const OUT_OF_RANGE = 11; // the revision has been compacted
 const FIRST_PAGE = 1000; // names of a directory that are shown while the rest loads
-const MAX_REVISIONS = 20; // that are read for a key: each takes a request
 const MAX_LEASES = 1000; // in one request, as in v3.py
+// Joiners are invisible, but within a word they belong to its spelling.
+const UNPRINTABLE = /(?![\u200c\u200d])[\\\p{C}]|^\p{C}|\p{C}$/u;
 const tokens = new WeakMap(); // credentials -> token
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
@@ -22,19 +24,21 @@ export const link = (path) => `#!v3:${encodePath(path)}`;
 
 export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
 
-/** Bytes as text, with U+FFFD where they are not UTF-8. */
+/** Bytes as text, with NOT_UTF8 where they are not UTF-8. */
 export function textOf(bytes) {
   if (!/[\x80-\xff]/.test(bytes)) return bytes;
   const array = new Uint8Array(bytes.length);
   for (let at = 0; at < bytes.length; at++) array[at] = bytes.charCodeAt(at);
-  return decoder.decode(array);
+  const text = decoder.decode(array);
+  const isLossy = text.includes("\ufffd") && utf8Bytes(text) !== bytes;
+  return isLossy ? text.replaceAll("\ufffd", NOT_UTF8) : text;
 }
 
 const escapeBytes = (bytes) => bytes.replace(/./gs, (byte) => `\\x${hex(byte)}`);
 
 /** The bytes of a key, or of a part of it, as unambiguous text. */
 export function printable(bytes) {
-  const show = (part) => (/[\ufffd\\\p{C}]/u.test(textOf(part)) ? escapeBytes(part) : textOf(part));
+  const show = (part) => (UNPRINTABLE.test(textOf(part)) ? escapeBytes(part) : textOf(part));
   return bytes.replace(/[\x80-\xff]+|[\p{Cc}\\]/gu, show);
 }
 
@@ -42,10 +46,17 @@ export function printable(bytes) {
 export const pathOfKey = (bytes) => printable(bytes) + (isDirectory(bytes) ? "\\" : "");
 
 function keyOf(path) {
-  return utf8Bytes(path).replace(/\\x([0-9a-f]{2})|(?<=\/)\\$/g, (_, code) =>
+  return utf8Bytes(path).replace(/\\x([0-9a-fA-F]{2})|(?<=\/)\\$/g, (_, code) =>
     code ? String.fromCharCode(parseInt(code, 16)) : "",
   );
 }
+
+/** A path as listings and events spell it. */
+export const cleanPath = (path) => (isDirectory(path) ? printable : pathOfKey)(keyOf(path));
+
+/** A lease's ID as etcdctl prints it. */
+export const leaseId = (id) =>
+  id < 0n ? `-${(-id).toString(16).padStart(15, "0")}` : id.toString(16).padStart(16, "0");
 
 /** The interval of a key, or of all keys in a directory, whose prefix ends in `/`. */
 function rangeOf(path) {
@@ -170,19 +181,19 @@ export async function read(path, quorum) {
   return node && { ...node, ...(await leasesOf([node])).get(node.lease) };
 }
 
-/** The versions before `node`, newest first, back to the key's creation or the last compaction. */
-export async function revisions(path, node) {
-  const nodes = [];
-  try {
-    while (node?.version > 1 && nodes.length < MAX_REVISIONS) {
-      node = await readAt(path, node.modifiedIndex - 1n);
-      nodes.push(node);
-    }
-  } catch (error) {
-    if (error.code !== OUT_OF_RANGE) throw error;
-    return { nodes, isCompacted: true };
-  }
-  return { nodes };
+/** The next stored versions and deletions of a key before a revision, newest first. */
+export async function revisions(path, before) {
+  const { names: rows, complete } = await call("ui/revisions", { key: btoa(keyOf(path)), before });
+  const readVersion = ([revision, isDeletion]) =>
+    isDeletion
+      ? { modifiedIndex: BigInt(revision), isDeletion }
+      : readAt(path, revision).catch((error) =>
+          error.code === OUT_OF_RANGE ? null : Promise.reject(error),
+        );
+  const nodes = await Promise.all(rows.map(readVersion));
+  const isCompacted =
+    nodes.includes(null) || (complete && rows.length > 0 && nodes.at(-1).version !== 1n);
+  return { nodes: nodes.filter(Boolean), hasMore: !complete && !isCompacted, isCompacted };
 }
 
 /** Call one of the member's routes that list names; see v3.py. */
@@ -258,13 +269,24 @@ export function replace(path, base, { value, bytes = utf8Bytes(value), lease }) 
   });
 }
 
+/** A write that has failed may still have been applied, and revoking would delete its key. */
+async function revokeIfUnused(ID) {
+  const { keys } = await call("lease/timetolive", { ID, keys: true });
+  if (!keys) await call("lease/revoke", { ID }, { isWrite: true });
+}
+
 export async function create(path, value, ttl) {
   if (isDirectory(path)) {
     throw new Error("v3 has no empty directories. Remove the slash at the end.");
   }
   const lease = ttl ? (await call("lease/grant", { TTL: ttl }, { isWrite: true })).ID : 0;
-  await replace(path, null, { value, lease });
-  return pathOfKey(keyOf(path));
+  try {
+    await replace(path, null, { value, lease });
+  } catch (error) {
+    if (lease) revokeIfUnused(lease).catch(() => {}); // if that fails too, the lease expires
+    throw error;
+  }
+  return cleanPath(path);
 }
 
 export const remove = (path, base) =>
