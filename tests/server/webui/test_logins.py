@@ -41,6 +41,7 @@ def test_the_next_user_sees_nothing_that_was_read_before(page, cluster):
 
     expect(page.locator("#user")).to_have_text("alice")
     assert "secret" not in page.content()
+    assert "1 found" not in page.content()
     page.unroute_all(behavior="ignoreErrors")
     expect(page.locator("#notice")).to_contain_text("Permission denied for alice")
     assert "secret" not in page.content()

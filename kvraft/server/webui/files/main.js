@@ -109,7 +109,6 @@ const revealSelection = () => (selection.path === null ? tree.load() : tree.reve
 const search = setUpSearch(tree, {
   space: () => directories.space,
   onClear: revealSelection,
-  fail,
 });
 const drawKeysSoon = throttle(DRAW_MS, drawKeys);
 const live = new Live({
@@ -144,13 +143,14 @@ function drawKeys() {
 async function reload() {
   await Promise.allSettled(directories.paths.map((path) => directories.reload(path)));
   await Promise.all([tree.load(), selection.reload()]);
+  search.repeat();
   linkToLastDirectory();
 }
 
 /** Update what events do not cover: hidden keys and new search results. */
 function relist() {
   if (directories.showHidden) reload();
-  search.repeat();
+  else search.repeat();
 }
 
 const directoryOf = (path) => (path === null || isDirectory(path) ? path : parentOf(path));
@@ -168,7 +168,7 @@ function useSpace(space) {
   keysLink.href = space.link(space.root);
   tree.use(directories);
   live.subscribe(space.api);
-  search.repeat();
+  search.restart();
   document.body.dataset.api = space.api;
   for (const link of byId("apis").children) {
     link.ariaCurrent = link.textContent === space.api ? "true" : null;
@@ -193,7 +193,8 @@ function drawOverview() {
 function parseHash(hash) {
   const text = decodePath(hash.slice(1));
   if (!text) return { view: "overview" };
-  if (text.startsWith("!v3:")) return { view: "keys", space: v3, path: text.slice(4) };
+  if (text.startsWith("!v3:"))
+    return { view: "keys", space: v3, path: v3.cleanPath(text.slice(4)) };
   if (text[0] === "!" && views.titleOf(text.slice(1))) return { view: text.slice(1) };
   return { view: "keys", space: v2, path: pathOf(cleanKey(text), isDirectory(text)) };
 }
@@ -225,6 +226,7 @@ async function route() {
   drawOverview();
   const directory = directoryOf(path);
   changes.show(directory, directory !== null && displayName(space, directory), space.indexName);
+  search.offer(directory);
   directories.retain((each) => each === path || tree.isExpanded(each));
   if (path === null) tree.list.moveTo(null);
   await Promise.all([selection.show(directories, path), revealSelection()]);
@@ -242,7 +244,10 @@ function announceLogout(apis) {
 async function afterLogin() {
   const apis = Object.keys(users).filter((api) => users[api] !== credentials[api]);
   if (!isLost()) notify("");
-  if (!apis.length) return reload(); // a denial now gets a notice instead of the dialog
+  if (!apis.length) {
+    views.countLayers();
+    return reload(); // a denial now gets a notice instead of the dialog
+  }
   announceLogout(apis.filter((api) => users[api]?.name !== credentials[api].name));
   users = { ...credentials };
   byId("logout").hidden = false;
