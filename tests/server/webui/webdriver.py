@@ -90,7 +90,7 @@ def firefox(home: Path) -> Iterator[Browser]:
 
     with _process(command, home), _connect(port) as connection, connection.makefile("rb") as stream:
         receive()  # the greeting
-        send("NewSession", **CAPABILITIES)
+        send("NewSession", **CAPABILITIES, acceptInsecureCerts=True)  # those of test clusters
         yield Browser(send)
 
 
