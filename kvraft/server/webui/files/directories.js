@@ -44,6 +44,14 @@ class Directory {
     }
   }
 
+  /** Take the TTLs of a later listing, and nothing else: events may have overtaken it. */
+  takeTtls({ node, entries }) {
+    const pairs = [[this.node, node], ...entries.map((entry) => [this.#find(entry.name), entry])];
+    for (const [known, later] of pairs) {
+      if (known?.ttl && later?.ttl) Object.assign(known, { ttl: later.ttl, readAt: later.readAt });
+    }
+  }
+
   /**
    * A v3 directory counts all keys below it, and ends with the last; a v2 directory counts its
    * children.

@@ -203,12 +203,16 @@ export function byteSize(size) {
     : count(size, "byte");
 }
 
-/** A number of seconds in the largest unit that leaves at least two of it. */
+/** A number of seconds in its two largest units: `1 h 59 min`. */
 export function duration(seconds) {
-  const [size, unit] = [
-    [86400, "d"],
-    [3600, "h"],
-    [60, "min"],
-  ].find(([size]) => seconds >= 2 * size) ?? [1, "s"];
-  return `${Math.max(0, Math.floor(seconds / size))} ${unit}`;
+  const whole = Math.max(0, Math.floor(seconds));
+  const parts = [
+    [Math.floor(whole / 86400), "d"],
+    [Math.floor(whole / 3600) % 24, "h"],
+    [Math.floor(whole / 60) % 60, "min"],
+    [whole % 60, "s"],
+  ];
+  const first = parts.findIndex(([amount]) => amount);
+  const shown = parts.slice(first, first + 2).filter(([amount]) => amount);
+  return shown.flat().join(" ") || "0 s";
 }

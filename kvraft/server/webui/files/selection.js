@@ -30,7 +30,9 @@ import { formatJson, hexDump, highlight, isBinary, MAX_FORMATTED } from "./value
 import { Versions } from "./versions.js";
 
 const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTLs and renewed leases
-const MAX_POLLED_KEYS = 2000; // a larger hidden directory is read only once, to spare the member
+const MAX_POLLED_KEYS = 2000; // of a directory, to spare the member
+
+const isOverdue = (node) => node?.ttl !== undefined && secondsLeft(node) <= 0;
 
 /** v3 counts all keys below a directory; v2 knows only its children. */
 function describe({ entries, complete, isV3 }) {
@@ -53,7 +55,7 @@ export class Selection {
   #needsFocus = false; // the focused element has been removed
   #hasWritten = false; // the user has changed this key since opening it
   #pendingReads = 0;
-  #isReadingLeases = false;
+  #isReadingTtls = false;
   #editor = null;
   #options = {}; // what the user has chosen for this key: isRaw and isWhole
   #box = byId("details");
@@ -106,7 +108,7 @@ export class Selection {
     await this.reload();
     if (this.path === null || !this.#directories.get(this.path)?.isV3) return;
     this.draw();
-    this.#readLeases();
+    this.#readTtls();
   }
 
   /**
@@ -171,42 +173,49 @@ export class Selection {
     this.#drawSoon();
   }
 
-  async #poll() {
-    const [path, space] = [this.path, this.#space];
-    const isOverdue = (node) => node?.ttl !== undefined && secondsLeft(node) < 0;
-    const isHidden = space.api === "v2" && path.includes("/_");
-    if (this.#node?.ttl !== undefined) this.#drawSoon();
+  #poll() {
+    const [path, node] = [this.path, this.#node];
+    const isHidden = this.#space.api === "v2" && path.includes("/_");
+    if (node?.ttl !== undefined) this.#drawSoon();
     if (this.#pendingReads || this.#error) return;
     if (!isDirectory(path)) {
-      if (
-        isHidden ||
-        isOverdue(this.#node) ||
-        (this.#node?.lease && this.#node.size < MAX_FORMATTED)
-      )
-        this.reload();
-    } else if (space.api === "v3") {
-      await this.#readLeases();
+      const isRenewable = (node?.ttl || node?.lease) && node.value.length < MAX_FORMATTED;
+      if (isHidden || isRenewable || isOverdue(node)) this.reload();
     } else if (isHidden && this.table.list.rows.length <= MAX_POLLED_KEYS) {
       this.reload({ isFresh: true });
-    } else {
-      for (const entry of this.table.list.visibleRows.filter(
-        (entry) => isOverdue(entry) && !isDirectory(entry.name),
-      )) {
-        const node = await space.read(path + entry.name).catch(() => null);
-        Object.assign(entry, { ttl: node?.ttl, readAt: node?.readAt });
-      }
-    }
+    } else this.#readTtls();
   }
 
-  /** Renewals cause no events, so the leases in the table are polled; the visible ones first. */
+  /** Refreshes and renewals cause no events, so the TTLs in the table are polled. */
+  async #readTtls() {
+    const directory = this.#directories.get(this.path);
+    if (this.#isReadingTtls || !directory) return;
+    this.#isReadingTtls = true;
+    // The next poll tries again, and the page reports a lost connection anyway.
+    await (directory.isV3 ? this.#readLeases() : this.#readV2Ttls(directory)).catch(() => {});
+    this.#isReadingTtls = false;
+  }
+
   async #readLeases() {
-    if (this.#isReadingLeases) return;
-    this.#isReadingLeases = true;
     const { rows, visibleRows } = this.table.list;
     const entries = rows.length <= MAX_POLLED_KEYS ? [...visibleRows, ...rows] : visibleRows;
     const leases = await this.#space.leasesOf(entries);
-    this.#isReadingLeases = false;
-    if (entries.some(({ lease }) => lease)) this.table.setLeases(leases);
+    if (entries.some(({ lease }) => lease)) this.table.showTtls(leases);
+  }
+
+  async #readV2Ttls(directory) {
+    const [space, { path, node }, { visibleRows }] = [this.#space, directory, this.table.list];
+    if (![node, ...visibleRows].some((each) => each?.ttl)) return;
+    const hidden = this.#directories.showHidden;
+    directory.takeTtls(await space.list(path, { hidden, limit: MAX_POLLED_KEYS }));
+    // The listing of a larger directory may not have these.
+    for (const { name } of visibleRows.filter(isOverdue)) {
+      const later = isDirectory(name)
+        ? (await space.list(path + name, { limit: 1 })).node
+        : await space.read(path + name);
+      directory.takeTtls({ entries: [{ ...later, name }] });
+    }
+    this.table.showTtls();
   }
 
   // --- rendering ---

@@ -74,8 +74,8 @@ export class DirectoryTable {
     else this.#update();
   }
 
-  /** Show the remaining time of these leases. */
-  setLeases(leases) {
+  /** Show the TTLs that have just been read; in v3, those of these leases. */
+  showTtls(leases = new Map()) {
     this.#leases = leases;
     if (this.#columns[this.#order.column] === TTL) this.#update();
     else this.list.draw();

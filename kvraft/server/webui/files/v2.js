@@ -3,7 +3,7 @@
 // A node is `{value, modifiedIndex, createdIndex, ttl, readAt}`. An entry of a listing has a `name`
 // and a `size` (bytes, or keys in a directory), and only the start of its value.
 
-import { getJson, receive, request, secondsLeft } from "./api.js";
+import { getJson, receive, request } from "./api.js";
 import { parseJson } from "./bytes.js";
 import { cleanKey, encodePath, isDirectory, pathOf } from "./paths.js";
 
@@ -68,9 +68,9 @@ async function names(path, flags, signal) {
 /**
  * The children of a directory at an `index` of the store; its `node` is null if it does not exist.
  */
-export async function list(path, { hidden }) {
+export async function list(path, { hidden, limit }) {
   try {
-    return await names(path, { hidden, details: true });
+    return await names(path, { hidden, limit, details: true });
   } catch (error) {
     if (error.code !== KEY_NOT_FOUND && error.code !== NOT_A_DIRECTORY) throw error;
     return { entries: [], node: null, complete: true, index: error.index };
@@ -104,11 +104,20 @@ export async function create(path, value, ttl) {
 }
 
 /**
+ * The whole seconds that a node has left, rounded down. The server rounds `ttl` up; `expiration` is
+ * exact, but only as good as the browser's clock.
+ */
+function ttlToKeep({ ttl, readAt, expiration }) {
+  const most = ttl - (Date.now() - readAt) / 1000;
+  const exact = expiration ? (Date.parse(expiration) - Date.now()) / 1000 : most;
+  return Math.max(1, Math.floor(Math.min(most, Math.max(most - 1, exact))));
+}
+
+/**
  * Replace `base` if it is unchanged, or create the key if it is null, with the TTL of `ttlSource`.
  */
 export function replace(path, base, content, ttlSource = base) {
-  const left = secondsLeft(ttlSource);
-  const fields = left === null ? content : { ...content, ttl: Math.max(1, left) };
+  const fields = ttlSource?.ttl === undefined ? content : { ...content, ttl: ttlToKeep(ttlSource) };
   return write(path, fields, base ? { prevIndex: base.modifiedIndex } : { prevExist: false });
 }
 
