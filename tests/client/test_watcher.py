@@ -345,7 +345,7 @@ async def test_streaming_watch_uses_one_request_for_many_events() -> None:
         assert len(cluster.polls) == 1
 
 
-@given(st.floats(5, 60), st.integers(-5, 10**6))
+@given(st.floats(5, IDLE_CHECK_MAX_S), st.integers(-5, 10**6))
 def test_idle_check_interval_is_limited_and_at_most_doubles(last_s: float, behind: int) -> None:
     interval_s = idle_check_interval_s(last_s, behind)
     assert POLL_IDLE_S <= interval_s <= IDLE_CHECK_MAX_S
