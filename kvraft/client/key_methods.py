@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import TypeVar
 
 from kvraft.client import requests
+from kvraft.client.backlog import Backlog
 from kvraft.client.claim import Claim, Outranks, outranks_none
 from kvraft.client.election import ELECTIONS, Election
 from kvraft.client.errors import EventIndexCleared
@@ -15,9 +16,12 @@ from kvraft.client.lease import Lease
 from kvraft.client.lock import LOCKS, Lock
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.model import Result, Resync, WatchEvent
+from kvraft.client.once import Period
 from kvraft.client.operations import Derive, KeyOperations, rewrite
 from kvraft.client.refresher import Clock, KeyOwners, boot_time
 from kvraft.client.requests import Request, Value
+from kvraft.client.value_codec import JSON, Codec, V
+from kvraft.client.work_queue import Queue
 
 H = TypeVar("H", Lock, Claim, Election, Lease)
 
@@ -209,6 +213,10 @@ class KeyMethods(KeyOperations):
     def _key_owners(self) -> KeyOwners:
         return KeyOwners()
 
+    @cached_property
+    def _backlogs(self) -> dict[str, Backlog]:
+        return {}
+
     def _track(self, owner: H) -> H:
         owner._key_owners = self._key_owners
         return owner
@@ -282,18 +290,65 @@ class KeyMethods(KeyOperations):
         """
         return self._track(Lease(self, ttl, clock=clock))
 
-    def mapping(self, directory: str, *, timeout_s: float | None = None) -> SharedMapping:
+    def mapping(
+        self, directory: str, *, codec: Codec[V] = JSON, timeout_s: float | None = None
+    ) -> SharedMapping[V]:
         """Return a `SharedMapping`, a dictionary that all clients share.
 
         Args:
-            directory: The directory whose keys hold the values, as JSON.
+            directory: The directory whose keys hold the values.
+            codec: Converts and validates the values; JSON by default.
             timeout_s: Loading raises MappingTimeout after this time; by default, the client's
                 timeout. `math.inf` waits for the cluster indefinitely. By default, a node without
                 a quorum raises ReadFailed after one read.
         """
-        shared = SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
+        limit_s = self._timeout_s if timeout_s is None else timeout_s
+        shared = SharedMapping(self, directory, limit_s, codec)
         shared._may_queue = timeout_s is None
         return shared
+
+    def queue(
+        self,
+        name: str,
+        *,
+        codec: Codec[V] = JSON,
+        ttl: int = 30,
+        attempts: int = 5,
+        retry_delay_s: int = 10,
+    ) -> Queue[V]:
+        """Return a `Queue` of jobs, each of which runs at least once.
+
+        Args:
+            name: The directory of the queue, such as "emails" or "/shop/emails".
+            codec: Converts and validates the jobs; JSON by default.
+            ttl: The seconds until the job of a dead worker returns. A job may run for longer.
+            attempts: A job is set aside after this many attempts.
+            retry_delay_s: The whole seconds from a failure to the next attempt.
+        """
+        return Queue(self, name, codec, ttl, attempts, retry_delay_s)
+
+    async def once_per(
+        self, name: str, period_s: int, *, wait: bool = False, directory: str = LOCKS
+    ) -> bool:
+        """Return True to at most one caller per period, across all clients.
+
+            while await client.once_per("report", 3600, wait=True):
+                await reports.put("hourly")
+
+        Args:
+            name: The name of the task, as in `kvraftctl lock --once-per`.
+            period_s: The whole seconds from this call until another one can return True.
+            wait: Wait for this caller's turn, also through outages, instead of returning False.
+            directory: The directory that contains the locks.
+
+        Raises:
+            ClientError: Without `wait`, the cluster is unreachable. The period may have started.
+        """
+        period = Period(self, name, period_s, directory)
+        if not wait:
+            return await period.start()
+        await period.start_when_due()
+        return True
 
     async def rewrite(self, key: str, derive: Derive, *, ttl: int | None = None) -> Result | None:
         """Atomically replace a key's value with `derive(old)`, retrying after conflicts.

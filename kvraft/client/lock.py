@@ -59,11 +59,11 @@ class Lock(MutexBase):
         directory: str = LOCKS,
         clock: Clock = boot_time,
     ) -> None:
-        entry = QueueEntry(operations, directory, name, _holder_value, ttl, clock)
+        entry = QueueEntry(operations, directory, name, holder_value, ttl, clock)
         super().__init__(operations, entry, entry.directory)
 
 
-def _holder_value() -> str:
+def holder_value() -> str:
     """Return a unique value for a lock's key, which shows an operator the holder's process."""
     started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     return f"host={socket.gethostname()} pid={os.getpid()} started={started} id={uuid.uuid4().hex}"

@@ -53,10 +53,12 @@ def clock_for(operations: KeyOperations, clock: Clock) -> Clock:
     return clock
 
 
-def check_ttl(ttl: int) -> int:
-    """Return `ttl` if it is a positive integer; otherwise raise ValueError."""
-    if isinstance(ttl, bool) or not isinstance(ttl, int) or ttl < 1:
-        raise ValueError(f"ttl must be a whole number of seconds, at least 1, not {ttl!r}")
+def check_ttl(ttl: int, name: str = "ttl", lowest: int = 1) -> int:
+    """Return `ttl` if it is an integer of at least `lowest`; otherwise raise ValueError."""
+    if isinstance(ttl, bool) or not isinstance(ttl, int) or ttl < lowest:
+        raise ValueError(
+            f"{name} must be a whole number of seconds, at least {lowest}, not {ttl!r}"
+        )
     return ttl
 
 

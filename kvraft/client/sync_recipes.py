@@ -1,4 +1,4 @@
-"""The blocking versions of the recipes: locks, claims, elections, leases and mappings.
+"""The blocking versions of the recipes: locks, claims, elections, leases, mappings and queues.
 
 A claim is a lock on one key that the application names; see `kvraft.client.claim`.
 
@@ -13,14 +13,17 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, MutableMapping, ValuesView
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar, overload
 
 from kvraft.client.election import Election, Leader, LeaderChanges
 from kvraft.client.errors import ClientError, reject_fork
 from kvraft.client.held_lock import CALLING_THREAD, LockBase, MutexBase
+from kvraft.client.job import Job
 from kvraft.client.lease import Lease
 from kvraft.client.loopthread import Iteration, Portal, SyncProxy, blocking
 from kvraft.client.mapping import SharedMapping
+from kvraft.client.value_codec import V
+from kvraft.client.work_queue import FailedJob, Queue
 
 H = TypeVar("H", bound=LockBase)
 T = TypeVar("T")
@@ -184,15 +187,69 @@ class SyncLease(SyncProxy[Lease]):
         self._portal.call_if_open(lambda: self._wrapped.__aexit__(*error))
 
 
-class SyncMapping(MutableMapping[str, Any]):
+class SyncJob(SyncLockBase[Job[V]]):
+    """A job that this thread holds during a `with` block; see `Job`.
+
+    The loss of the job cannot interrupt the block, so test `held` between long steps.
+    """
+
+    @property
+    def value(self) -> V:
+        """What was put; see `Job.value`."""
+        return self._wrapped.value
+
+    @property
+    def key(self) -> str:
+        """The job's key, which is unique, and the same in each attempt."""
+        return self._wrapped.key
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1."""
+        return self._wrapped.attempt
+
+    def __enter__(self) -> Self:
+        self._acquire(self._wrapped._take)
+        return self
+
+    def __exit__(  # type: ignore[override]
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: object
+    ) -> bool:
+        try:
+            return self._wrapped._report(error)
+        finally:
+            self._portal.call_if_open(self._wrapped._release)
+
+
+class SyncQueue(SyncProxy[Queue[V]]):
+    """A blocking work queue, which threads may share; created by `SyncClient.queue`."""
+
+    def put(self, value: V) -> str:
+        """Add a job, and return its key; see `Queue.put`."""
+        key: str = self._portal.call(self._wrapped.put, value)
+        return key
+
+    def take(self, *, timeout_s: float | None = None) -> SyncJob[V]:
+        """Return a context manager that waits for the oldest free job; see `Queue.take`."""
+        return SyncJob(self._portal, self._wrapped.take(timeout_s=timeout_s))
+
+    def failed(self) -> list[FailedJob[V]]:
+        """Return the jobs that were set aside, oldest first."""
+        return self._portal.call(self._wrapped.failed)
+
+    requeue = blocking(Queue.requeue)
+
+
+class SyncMapping(MutableMapping[str, V]):
     """A dictionary that all clients share; created by `SyncClient.mapping`; see `SharedMapping`.
 
     The local copy is kept current until its client is closed, or its `with` block ends.
     """
 
-    def __init__(self, portal: Portal, mapping: SharedMapping) -> None:
+    def __init__(self, portal: Portal, mapping: SharedMapping[V]) -> None:
         self._portal = portal
-        self._mapping = self._portal.call(mapping.__aenter__)
+        self._mapping = mapping
+        portal.call(mapping.__aenter__)
 
     def __repr__(self) -> str:
         return self._mapping._describe(type(self).__name__)
@@ -201,10 +258,22 @@ class SyncMapping(MutableMapping[str, Any]):
         """Wait until all earlier writes of any client are visible; see `SharedMapping.refresh`."""
         self._portal.call(self._mapping.refresh)
 
-    def __getitem__(self, name: str) -> Any:
+    @property
+    def invalid(self) -> dict[str, str]:
+        """Maps each name whose stored value does not decode to the error."""
+        return self._mapping.invalid
+
+    def changes(self) -> Iteration[frozenset[str]]:
+        """Iterate over the names that change; see `SharedMapping.changes`.
+
+        `next(timeout_s)` waits for one change, or raises TimeoutError.
+        """
+        return self._portal.iterate(self._portal.call(self._mapping.changes))
+
+    def __getitem__(self, name: str) -> V:
         return self._mapping[name]
 
-    def __setitem__(self, name: str, value: Any) -> None:
+    def __setitem__(self, name: str, value: V) -> None:
         self._portal.call(self._mapping.set, name, value)
 
     def __delitem__(self, name: str) -> None:
@@ -219,30 +288,35 @@ class SyncMapping(MutableMapping[str, Any]):
     def __len__(self) -> int:
         return len(self._mapping)
 
-    def items(self) -> ItemsView[str, Any]:
+    def items(self) -> ItemsView[str, V]:
         """Return a consistent snapshot of the items, unaffected by concurrent changes."""
         return self._mapping.items()
 
-    def values(self) -> ValuesView[Any]:
+    def values(self) -> ValuesView[V]:
         """Return a consistent snapshot of the values."""
         return dict(self._mapping.items()).values()
 
-    def setdefault(self, name: str, default: Any = None) -> Any:
+    def setdefault(self, name: str, default: Any = None) -> V:
         """Return the value, first writing `default` if there is none; atomic across clients."""
-        return self._portal.call(self._mapping.setdefault, name, default)
+        value: V = self._portal.call(self._mapping.setdefault, name, default)
+        return value
+
+    @overload
+    def pop(self, key: str) -> V: ...
+
+    @overload
+    def pop(self, key: str, default: V | T) -> V | T: ...
 
     def pop(self, key: str, default: Any = _NO_DEFAULT) -> Any:
         """Delete an item and return its value, or else `default`; atomic across clients."""
         try:
-            # A name that the copy lacks needs no request, and a value that is not JSON must stay.
-            _ = self[key]
             return self._portal.call(self._mapping._pop, key)
         except KeyError:
             if default is _NO_DEFAULT:
                 raise
             return default
 
-    def popitem(self) -> tuple[str, Any]:
+    def popitem(self) -> tuple[str, V]:
         """Delete any item and return it, as `pop` does. Raises KeyError if there is none."""
         tried: list[str] = []
         while (names := list(self)) and names != tried:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import os
 import signal
 import socket
 from collections.abc import Iterator
@@ -17,13 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.client.claim import Claim
-from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
-from kvraft.client.grant_hint import naming_grant
-from kvraft.client.lock import LOCKS
-from kvraft.client.lock_queue import queue_nodes, remove_empty_directories
-from kvraft.client.operations import rewrite
-from kvraft.client.refresher import RETRY_PAUSE_S
-from kvraft.client.tree import parent_of
+from kvraft.client.errors import ClientError, LockTimeout, Unauthorized
+from kvraft.client.lock_queue import queue_nodes
+from kvraft.client.once import Period
 from kvraft.lib import system
 from kvraft.lib.program import process_tree
 from kvraft_cli.extra_command import (
@@ -50,7 +45,6 @@ if not system.WINDOWS:
 if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.held_lock import MutexBase
-    from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
 # The command gets SIGTERM when only 1/6 of the lock's TTL is left, which gives it time to exit.
@@ -140,8 +134,9 @@ class _Job:
             self._lock = Claim(
                 client, settings.name, settings.claim, ttl=settings.ttl, resume=False
             )
-        self._once_key = f"{LOCKS}{settings.name}/once"
-        self._once_mark = os.urandom(16).hex()
+        self._period = None
+        if settings.once_per:
+            self._period = Period(client, settings.name, settings.once_per)
 
     async def run(self) -> int:
         """Run the job; return an exit code, or a negated signal number."""
@@ -192,19 +187,11 @@ class _Job:
         finally:
             # If the command never started, remove the mark of --once-per, so that another machine
             # can run the command.
-            if self._settings.once_per and not self._supervisor.pid:
-                with contextlib.suppress(ClientError):
-                    await self._client.compare_and_delete(
-                        self._once_key, prev_value=self._once_mark
-                    )
-                    await remove_empty_directories(self._client, parent_of(self._once_key), LOCKS)
+            if self._period is not None and not self._supervisor.pid:
+                await self._period.withdraw()
 
     async def _is_due(self) -> bool:
-        period = self._settings.once_per
-        with naming_grant(self._client, parent_of(self._once_key)):
-            return not period or await claim_period(
-                self._client, self._once_key, self._once_mark, period
-            )
+        return self._period is None or await self._period.start()
 
     async def _acquire(self) -> bool:
         lock, wait_s = self._lock, self._settings.wait
@@ -275,14 +262,3 @@ class _Job:
     def _report(self, text: str) -> None:
         with contextlib.suppress(OSError):  # the terminal may be gone
             print_line(self._stderr, f"{_COMMAND_NAME}: {text}")
-
-
-async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:
-    """Mark the period as ours, unless another machine has started within the TTL."""
-    while True:
-        try:
-            # Another machine's mark is not in the mapping, so it is left unchanged.
-            return await rewrite(keys, key, {None: mark, mark: mark}.get, ttl=ttl) is not None
-        except OutcomeUnknown:
-            # If the mark was written, the next attempt finds it.
-            await asyncio.sleep(RETRY_PAUSE_S)

@@ -1,6 +1,5 @@
 """`lock`: mutual exclusion, the command's environment, and its exit. Uses real processes."""
 
-import asyncio
 import os
 import re
 import signal
@@ -11,7 +10,6 @@ import pytest
 
 from jepsen_like.cluster.members import ETCD, Cluster
 from kvraft.client.errors import KeyNotFound
-from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
 from tests.cli.conftest import kvraftctl
 from tests.support.kvraftctl import LASTING, PLACES, Machines, finished
@@ -221,20 +219,11 @@ def test_command_does_not_run_without_a_server():
     assert b"connection refused" in err
 
 
-@pytest.mark.parametrize("fault", [Fault.LOST, Fault.UNANSWERED, Fault.LATE, Fault.SLOW])
-@VIRTUAL
-async def test_claim_period_has_one_winner_despite_request_faults(fault):
-    keys = FakeKeys({1: fault})
-    assert await lock.claim_period(keys, "/once", "one", 3600)
-    assert not await lock.claim_period(keys, "/once", "other", 3600)
-    await keys.settle()
-    await asyncio.sleep(3605)
-    assert await lock.claim_period(keys, "/once", "other", 3600)
-
-
 @pytest.mark.parametrize(("held_s", "deadline"), [(30, (25, 29)), (4, (-1, 3)), (0, (-5, 2))])
 def test_command_deadline_follows_the_remaining_lock_time(held_s, deadline):
     client, supervisor = Mock(), Mock()
     client.lock().remaining_s.return_value = held_s
-    lock._Job(Mock(), Mock(ttl=30, claim=None), client, supervisor)._update_deadline()
+    lock._Job(
+        Mock(), Mock(ttl=30, claim=None, once_per=None), client, supervisor
+    )._update_deadline()
     supervisor.set_deadline.assert_called_once_with(*deadline)

@@ -16,6 +16,7 @@ from kvraft.client.loopthread import Portal
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.sync import SyncClient
 from kvraft.client.sync_recipes import SyncMapping
+from kvraft.client.value_codec import Codec
 from kvraft.testing import Cluster
 from kvraft.testing.fakekeys import FakeKeys, FakeWatch
 from tests.client.conftest import raised_in_fork
@@ -118,21 +119,68 @@ async def test_invalid_names_are_rejected(name: Any) -> None:
 
 
 @VIRTUAL
-async def test_non_json_values_raise_on_write_and_on_read() -> None:
+async def test_value_that_readers_would_reject_is_not_written() -> None:
     keys = FakeKeys()
-    async with SharedMapping(keys, "/s") as settings:
-        with pytest.raises(TypeError, match="the value of /s/a must be JSON: .* set "):
+    async with keys.mapping("/s") as settings, keys.mapping("/s", codec=Codec(int, str)) as numbers:
+        with pytest.raises(TypeError, match="set is not JSON"):
             await settings.set("a", {1})
         with pytest.raises(ValueError, match="JSON"):
             await settings.set("a", float("nan"))
+        with pytest.raises(ValueError, match="invalid literal"):
+            await numbers.set("a", "one")
         assert keys.keys() == []
-        await keys.set("/s/by-hand", "green")
-        await keys.set("/s/below/it", "1")
+
+
+@VIRTUAL
+async def test_invalid_value_is_logged_once_and_keeps_the_last_valid_one(caplog) -> None:
+    keys = FakeKeys()
+    await keys.set("/s/never", "True")
+    await keys.set("/s/below/it", "1")
+    async with keys.mapping("/s") as settings:
         await settings.set("a", 1)
-        assert list(settings) == ["by-hand", "a"]
-        assert "by-hand" in settings
-        with pytest.raises(ValueError, match="/s/by-hand must be JSON, not 'green'"):
-            settings["by-hand"]
+        for _ in range(2):
+            await keys.set("/s/a", "green")
+            await settings.refresh()
+        assert dict(settings.items()) == {"a": 1}
+        assert list(settings.invalid) == ["never", "a"]
+        assert "JSONDecodeError" in settings.invalid["a"]
+        assert len(caplog.records) == 2
+        assert (await settings.setdefault("a", 2), await settings.setdefault("never", 2)) == (1, 2)
+        assert (await keys.get("/s/never")).value == "True"
+        await settings.set("a", 3)
+        await settings.delete("never")
+        assert (dict(settings), settings.invalid) == ({"a": 3}, {})
+
+
+@VIRTUAL
+async def test_changes_misses_no_name_and_ends_with_the_mapping() -> None:
+    keys = FakeKeys()
+    await keys.set("/s/same", "1")
+    async with keys.mapping("/s") as settings:
+        changes = settings.changes()
+        for name, text in (("a", "1"), ("b", "1"), ("same", "1"), ("same", "bad"), ("brief", "1")):
+            await keys.set(f"/s/{name}", text)
+        await settings.delete("brief")
+        assert await anext(changes) == {"a", "b"}
+        waiting = asyncio.create_task(anext(changes))
+        await settings.refresh()
+        await asyncio.sleep(100)
+        assert not waiting.done()
+        await keys.delete("/s/a")
+        assert await waiting == {"a"}
+        waiting = asyncio.create_task(anext(changes, "ended"))
+    assert await waiting == "ended"
+
+
+def test_blocking_mapping_waits_for_a_change(url: str, root: str) -> None:
+    with SyncClient(url) as client, client.mapping(root, codec=Codec(int, str)) as numbers:
+        changes = numbers.changes()
+        with pytest.raises(TimeoutError):
+            changes.next(timeout_s=0.01)
+        client.set(f"{root}/bad", "x")
+        client.set(f"{root}/good", "7")
+        assert next(changes) == {"good"}
+        assert (dict(numbers), list(numbers.invalid)) == ({"good": 7}, ["bad"])
 
 
 @VIRTUAL
@@ -268,8 +316,7 @@ def test_pop_returns_what_it_deletes_although_the_copy_is_stale(monkeypatch) -> 
         settings.refresh()
         keys.down = True
         assert settings.pop("missing", 0) == settings.pop(key="in/valid", default=0) == 0
-        with pytest.raises(ValueError, match="must be JSON"):
-            settings.pop("by-hand")
+        assert settings.pop("by-hand", 0) == 0
 
 
 @VIRTUAL

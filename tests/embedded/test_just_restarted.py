@@ -58,6 +58,8 @@ CALLS = {
     "election": lambda keys: keys.election("dir", directory="/").leader(),
     "lease": lambda keys: inside(keys.lease(600), lambda lease: lease.create("/key", "3")),
     "mapping": lambda keys: inside(keys.mapping("/dir"), lambda shared: list(shared.values())),
+    "queue": lambda keys: keys.queue("/key").put(1),
+    "once_per": lambda keys: keys.once_per("key", 600, directory="/"),
 }
 
 

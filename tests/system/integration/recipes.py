@@ -96,15 +96,13 @@ async def mapping(client, name, ttl, work):
 
 
 async def work_queue(client, name, ttl, work):
-    """With delivery at least once."""
-    created = await client.create_in_order(root := f"/app/{name}", "first")
-    with suppress(kvraft.EventIndexCleared):
-        await client.wait(root, recursive=True, after_index=created.node.modified_index - 1)
-    for job in (await client.get(root, sorted=True, quorum=True)).node.nodes:
-        async with client.lock(job.key, ttl=ttl):
-            await client.get(job.key, quorum=True)
-            await work()
-            await client.compare_and_delete(job.key, prev_index=job.modified_index)
+    queue = client.queue(root := f"/app/{name}", ttl=ttl)
+    await queue.put("first")
+    held = False
+    async with queue.take() as job:
+        await work()
+        held = job.held
+    assert held
     await remove(client, root)
 
 

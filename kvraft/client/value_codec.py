@@ -1,0 +1,55 @@
+"""How mappings and queues turn Python objects into the text of keys, and back."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from kvraft.client.requests import Value
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    # The default gives the type of JSON values. Python has this argument only from 3.13 on.
+    V = typing_extensions.TypeVar("V", default=Any)
+else:
+    V = TypeVar("V")
+
+# An exception's text is cut to this length, because it may quote a whole value.
+MAX_ERROR_CHARS: Final = 1000
+
+
+@dataclass(frozen=True)
+class Codec(Generic[V]):
+    """Converts the values of a mapping or a queue. The default is JSON.
+
+        Codec(Order.model_validate_json, Order.model_dump_json)     # a pydantic model
+        Codec(str, str)                                             # plain text
+
+    Attributes:
+        decode: Maps text to a value, and raises any exception if the text is invalid. It runs for
+            each read, and must always accept the same texts.
+        encode: Maps a value to text, or to its UTF-8 bytes.
+    """
+
+    decode: Callable[[str], V]
+    encode: Callable[[V], Value]
+
+    def _to_text(self, value: V) -> str:
+        """Encode a value. Raises the codec's error if readers could not decode it."""
+        encoded = self.encode(value)
+        text = encoded.decode() if isinstance(encoded, bytes) else encoded
+        self.decode(text)
+        return text
+
+
+JSON: Final[Codec[Any]] = Codec(json.loads, partial(json.dumps, allow_nan=False))
+
+
+def describe_exception(error: BaseException) -> str:
+    """Return the type and the text of an application's exception, cut to `MAX_ERROR_CHARS`."""
+    text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    return text if len(text) <= MAX_ERROR_CHARS else f"{text[:MAX_ERROR_CHARS]}..."

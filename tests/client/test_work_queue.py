@@ -1,0 +1,235 @@
+"""Work queues. `jepsen_like/sim/layers/jobs.py` checks them under random faults."""
+
+import asyncio
+import contextlib
+import threading
+
+import pytest
+
+import kvraft
+from kvraft.client.backlog import JobRecord
+from kvraft.client.job import WORKER_LOST
+from kvraft.client.work_queue import MAX_JOB_BYTES, NOT_A_JOB
+from kvraft.testing.fakekeys import FakeKeys, Fault
+from kvraft.testing.virtual import now
+
+VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
+
+
+async def drain(queue):
+    values = []
+    with contextlib.suppress(TimeoutError):
+        while True:
+            async with queue.take(timeout_s=0) as job:
+                values.append(job.value)
+    return values
+
+
+@VIRTUAL
+async def test_jobs_run_oldest_first_and_leave_no_key():
+    keys = FakeKeys()
+    queue, before = keys.queue("q"), keys.index
+    for number in range(20):
+        await queue.put(number)
+    assert await drain(queue) == list(range(20))
+    assert not keys.keys("/q/jobs")
+    await asyncio.sleep(31)
+    assert not keys.keys()
+    assert keys.index - before == 5 * 20
+
+
+@VIRTUAL
+async def test_failing_job_is_delayed_set_aside_and_requeued(caplog):
+    queue = FakeKeys().queue("q", attempts=3, retry_delay_s=7)
+    key, times = await queue.put("bad"), []
+    for attempt in (1, 2, 3):
+        async with queue.take() as job:
+            times.append((now(), job.key, job.attempt))
+            raise ValueError(f"failure {attempt}")
+        await queue.put(attempt)
+        assert await drain(queue) == [attempt]
+    assert [rest for _, *rest in times] == [[key, 1], [key, 2], [key, 3]]
+    assert 14 <= times[2][0] - times[0][0] < 15
+    assert [record.exc_info[0] for record in caplog.records] == [ValueError] * 3
+    await asyncio.sleep(100)
+    assert await drain(queue) == []
+    (failed,) = await queue.failed()
+    assert (failed.key, failed.value, failed.attempts) == (key, "bad", 3)
+    assert failed.error == "ValueError: failure 3"
+    await queue.put("newer")
+    await queue.requeue(key)
+    with pytest.raises(KeyError):
+        await queue.requeue(key)
+    await asyncio.sleep(1)
+    assert await drain(queue) == ["bad", "newer"]
+    assert await queue.failed() == []
+
+
+@VIRTUAL
+async def test_lost_job_interrupts_its_block_and_counts_as_an_attempt():
+    keys = FakeKeys()
+    queue = keys.queue("q", ttl=6, attempts=2)
+    await queue.put("x")
+    for attempt in (1, 2):
+        async with queue.take() as job:
+            seen = job.attempt, job.held
+            keys.down = True
+            await asyncio.sleep(1000)
+            pytest.fail("not interrupted")
+        keys.down = False
+        assert seen == (attempt, True)
+        assert not job.held
+    with pytest.raises(TimeoutError):
+        async with queue.take(timeout_s=60):
+            pytest.fail("a third attempt")
+    assert [job.error for job in await queue.failed()] == [WORKER_LOST]
+
+
+@VIRTUAL
+async def test_cancelled_worker_returns_its_job_after_the_delay():
+    queue, working = FakeKeys().queue("q", retry_delay_s=2), asyncio.Event()
+
+    async def work():
+        async with queue.take():
+            working.set()
+            await asyncio.Future()
+
+    await queue.put("x")
+    task = asyncio.create_task(work())
+    await working.wait()
+    task.cancel()
+    await asyncio.wait([task])
+    assert task.cancelled()
+    async with queue.take(timeout_s=3) as job:
+        pass
+    assert job.attempt == 2
+
+
+@VIRTUAL
+@pytest.mark.parametrize("timeout_ms", range(5, 70, 10))
+async def test_timeout_during_a_claim_costs_no_attempt(timeout_ms):
+    queue = FakeKeys().queue("q", attempts=1)
+    await queue.put("x")
+    with contextlib.suppress(TimeoutError):
+        async with queue.take(timeout_s=timeout_ms / 1000):
+            return
+    async with queue.take(timeout_s=1) as job:
+        pass
+    assert (job.value, job.attempt) == ("x", 1)
+
+
+@VIRTUAL
+@pytest.mark.parametrize("fault", list(Fault))
+@pytest.mark.parametrize("request_number", range(3))
+async def test_job_runs_once_and_soon_despite_one_faulty_request(fault, request_number):
+    keys = FakeKeys()
+    queue = keys.queue("q")
+    await queue.put("x")
+    keys.faults = {len(keys.calls) + request_number: fault}
+    async with queue.take(timeout_s=5) as job:
+        pass
+    assert job.value == "x"
+    await asyncio.sleep(100)
+    assert not keys.keys()
+
+
+@VIRTUAL
+async def test_idle_workers_send_nothing_and_do_not_race_within_a_client():
+    keys = FakeKeys()
+
+    async def work():
+        async with keys.queue("q").take():
+            pass
+
+    tasks = [asyncio.create_task(work()) for _ in range(10)]
+    await asyncio.sleep(3600)
+    assert not keys.calls
+    for number in range(10):
+        await keys.queue("q").put(number)
+    await asyncio.gather(*tasks)
+    assert len(keys.calls) == 4 * 10
+
+
+@VIRTUAL
+async def test_undecodable_jobs_fail_and_foreign_keys_are_left_alone():
+    keys = FakeKeys()
+    await keys.queue("q").put("text")
+    await keys.set("/q/jobs/other", "mine")
+    queue = keys.queue("q", codec=kvraft.Codec(int, str), attempts=1)
+    assert await drain(queue) == []
+    ours, foreign = await queue.failed()
+    assert (ours.text, ours.error[:11]) == ('"text"', "ValueError:")
+    assert (foreign.text, foreign.error) == ("mine", NOT_A_JOB)
+    with pytest.raises(KeyError):
+        await queue.requeue(foreign.key)
+
+
+@VIRTUAL
+async def test_invalid_arguments_and_values_write_nothing():
+    keys = FakeKeys()
+    for name, options in (("/", {}), ("q", {"attempts": 0}), ("q", {"retry_delay_s": 0.5})):
+        with pytest.raises(ValueError, match="must"):
+            keys.queue(name, **options)
+    with pytest.raises(ValueError, match="at most 1048576 bytes"):
+        await keys.queue("q").put("x" * MAX_JOB_BYTES)
+    with pytest.raises(TypeError, match="JSON"):
+        await keys.queue("q").put({1})
+    assert not keys.calls
+
+
+def test_stored_format_1_is_read():
+    fields = '"value": "7", "attempts": 2, "failed": true, "error": "e", "worker": "w"'
+    assert JobRecord.parse(f'{{"kvraft_job": 1, {fields}}}') == JobRecord("7", 2, True, "e", "w")
+    for other in (f'{{"kvraft_job": 2, {fields}}}', '{"kvraft_job": 1}', "[" * 10**5, "", None):
+        assert JobRecord.parse(other) is None
+
+
+def test_blocking_workers_of_several_clients_finish_each_job_once(url, root):
+    done = []
+
+    def work():
+        with kvraft.SyncClient(url) as client, contextlib.suppress(TimeoutError):
+            while True:
+                with client.queue(root).take(timeout_s=0) as job:
+                    done.append(job.value)
+
+    with kvraft.SyncClient(url) as client:
+        for number in range(40):
+            client.queue(root).put(number)
+        threads = [threading.Thread(target=work) for _ in range(4)]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        assert sorted(done) == list(range(40))
+        assert not client.get(f"{root}/jobs", quorum=True).node.nodes
+
+
+def test_blocking_worker_notices_a_loss_and_keeps_the_job(url, root):
+    with kvraft.SyncClient(url) as client:
+        queue = client.queue(root, ttl=3, retry_delay_s=0)
+        key = queue.put("x")
+        with queue.take() as first:
+            client.delete(key.replace("/jobs/", "/claims/"))
+            first.wait_lost()
+        with pytest.raises(KeyboardInterrupt), queue.take() as second:
+            raise KeyboardInterrupt
+        with queue.take() as third:
+            pass
+        assert (first.key, third.attempt, third.value) == (key, 3, "x")
+        assert first.fencing_index < second.fencing_index < third.fencing_index
+
+
+@pytest.mark.asyncio
+async def test_closing_the_client_ends_its_workers_and_watch(url, root):
+    async def work(client):
+        async with client.queue(root).take():
+            pass
+
+    async with kvraft.Client(url) as client:
+        assert await drain(client.queue(root)) == []
+        task = asyncio.create_task(work(client))
+        await asyncio.sleep(0)
+    with pytest.raises(RuntimeError, match="closed"):
+        await task
+    await asyncio.wait([client._backlogs[root]._watch_task])
