@@ -329,6 +329,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
 EXTRA_COMMANDS: Final = (
     Command("export", "export:run", "write keys to a file, as JSON lines"),
     Command("import-json", "import_json:run", "import the keys of an export file"),
+    Command("load", "load:run", "load settings from a JSON or YAML file"),
     Command("diff", "diff:run", "compare the keys of two clusters"),
     Command("sync", "sync:run", "mirror one cluster's keys to another"),
     Command("lock", "lock:run", "run a command on one machine at a time", verbatim=True),

@@ -1,4 +1,4 @@
-"""Copying and comparing key trees, for `sync`, `diff`, `export` and `import-json`.
+"""Copying and comparing key trees, for `sync`, `diff`, `export`, `import-json` and `load`.
 
 Start at `engine`, the live mirror: `model` turns events into steps, `target_writer` applies them,
 and `status` reports. `tree` holds and compares trees, and `store_io` reads and writes them.

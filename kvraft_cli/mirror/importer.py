@@ -10,12 +10,14 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from contextlib import suppress
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client.errors import (
     ClientError,
     DidNotHappen,
+    DirectoryNotEmpty,
     KeyExists,
     KeyNotFound,
     NotADirectory,
@@ -143,7 +145,7 @@ class Importer:
     def __init__(
         self, server: KeyOperations, bulk_writer: BulkWriter | None, clock: Callable[[], float]
     ) -> None:
-        self.written = 0
+        self.written = self.deleted = 0
         # `existing` counts the keys that another client wrote meanwhile with the same value.
         self.existing = 0
         # `skipped` lists the keys that conflict with another client's value, file or directory.
@@ -189,6 +191,45 @@ class Importer:
         finally:
             self.written += self._bulk_writer.unclaimed if self._bulk_writer else 0
 
+    async def delete(self, keys: Tree, deletes: int, report: Callable[[int], None]) -> None:
+        """Delete these keys, `deletes` at a time, and `report` how many are done.
+
+        No deletion is recursive, so a directory stays if it has hidden keys, or new ones.
+        """
+        done = 0
+
+        async def work(remaining: Iterator[str]) -> None:
+            nonlocal done
+            for key in remaining:
+                await self._delete(key, is_dir=keys[key].is_dir)
+                done += 1
+                report(done)
+
+        deepest_first = sorted(keys, key=lambda key: -key.count("/"))
+        for _, level in groupby(deepest_first, key=lambda key: key.count("/")):
+            shared = iter(level)
+            async with asyncio.TaskGroup() as group:
+                for _ in range(deletes):
+                    group.create_task(work(shared))
+
+    async def _delete(self, key: str, *, is_dir: bool) -> None:
+        for attempt in range(1, MAX_ATTEMPTS + 1):
+            try:
+                with suppress(KeyNotFound, NotADirectory):
+                    await self._server.delete(key, dir=is_dir)
+                self.deleted += 1
+                return
+            except (NotAFile, DirectoryNotEmpty):
+                return
+            except (DidNotHappen, OutcomeUnknown):
+                if attempt == MAX_ATTEMPTS:
+                    raise
+                await self._back_off(attempt)
+
+    async def _back_off(self, attempt: int) -> None:
+        self.retries += 1
+        await asyncio.sleep(min(FIRST_BACKOFF_S * 2**attempt, MIRROR_MAX_BACKOFF_S))
+
     async def _write_all(self, batch: list[MissingKey]) -> None:
         """Write these keys in bulk, and the rest with the client."""
         if self._bulk_writer is None:
@@ -213,8 +254,7 @@ class Importer:
         ours = problem is not None
         for attempt in range(MAX_ATTEMPTS):
             if attempt:
-                self.retries += 1
-                await asyncio.sleep(min(FIRST_BACKOFF_S * 2**attempt, MIRROR_MAX_BACKOFF_S))
+                await self._back_off(attempt)
             try:
                 if attempt or problem is None:
                     try:

@@ -1,0 +1,61 @@
+"""`load`: writes the settings of a JSON or YAML file below a key."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvraft_cli.extra_command import CommandFailed, Parser, Settings, connect, parse_key
+from kvraft_cli.mirror import settings_file
+from kvraft_cli.mirror.tree import Tree
+from kvraft_cli.tree_import import DEFAULT_CONCURRENCY, TreeImport, add_import_switches
+
+if TYPE_CHECKING:
+    from kvraft_cli.context import Context
+
+EPILOG: Final = """\
+A file whose name ends in .json is read as JSON, and any other as YAML. The whole file is validated
+before the first write. Keys that already have the right value are skipped, so the same command
+completes an interrupted load. Other values are overwritten.
+
+examples:
+  kvraftctl load --layout json flags.yaml /flags              for a mapping in Python
+  kvraftctl load --layout tree nginx.yaml /nginx              for confd
+  kvraftctl load --layout json --delete --dry-run flags.yaml /flags
+
+exit codes: 0 all keys were loaded; 1 some were not (see the message); 2 invalid arguments or file,
+or unreachable server; 130 interrupted
+"""
+
+
+def add_arguments(parser: Parser) -> None:
+    parser.add_argument("file", metavar="FILE", help="JSON or YAML file, or - for stdin")
+    parser.add_argument("key", metavar="KEY", type=parse_key, help="directory of the settings")
+    parser.add_argument(
+        "--layout",
+        choices=("json", "tree"),
+        required=True,
+        help="json: one key per top-level entry, with its value as JSON; "
+        "tree: a directory per map, and a key of plain text per value",
+    )
+    add_import_switches(parser)
+    parser.set_defaults(overwrite=True, if_absent=False, concurrency=DEFAULT_CONCURRENCY)
+
+
+async def run(context: Context, settings: Settings) -> int:
+    wanted = _read(context, settings)
+    async with connect(context) as client:
+        return await TreeImport("load", context, settings, client, [settings.key]).run(wanted)
+
+
+def _read(context: Context, settings: Settings) -> Tree:
+    name: str = settings.file
+    with contextlib.ExitStack() as stack:
+        file = context.stdin.buffer if name == "-" else stack.enter_context(Path(name).open("rb"))
+        data = file.read(settings_file.MAX_FILE_BYTES + 1)
+    is_json, as_tree = name.lower().endswith(".json"), settings.layout == "tree"
+    try:
+        return settings_file.parse(data, settings.key, is_json=is_json, as_tree=as_tree)
+    except settings_file.BadSettings as error:
+        raise CommandFailed(f"{'stdin' if name == '-' else name}: {error}") from None

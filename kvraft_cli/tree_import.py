@@ -1,0 +1,257 @@
+"""Makes a server hold a file's keys, for `import-json` and `load`.
+
+It reads the server's keys before the first write, so a rejected import changes nothing. Keys are
+deleted after the writes, so that a reader of a renamed setting always finds one of its names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvraft.client.client import Client
+from kvraft.client.errors import ClientError
+from kvraft.client.tree import is_within
+from kvraft_cli.extra_command import (
+    EXIT_DIFFERENT,
+    CommandFailed,
+    Parser,
+    Settings,
+    add_switch,
+    describe_error,
+    global_login,
+    open_bulk_writer,
+    plural,
+    print_line,
+)
+from kvraft_cli.mirror import store_io
+from kvraft_cli.mirror.importer import Importer, MissingKey
+from kvraft_cli.mirror.status import describe_file_above
+from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
+from kvraft_cli.terminal import Progress
+
+if TYPE_CHECKING:
+    from kvraft_cli.context import Context
+
+# The default of --concurrency. It is high, because concurrent writes share fsyncs.
+DEFAULT_CONCURRENCY: Final = 128
+
+
+def add_import_switches(parser: Parser) -> None:
+    add_switch(parser, "--delete", "also delete the keys below the file's key that it lacks")
+    add_switch(parser, "--dry-run", "print the old and new values without changing anything")
+    add_switch(parser, "-q --quiet", "print only errors")
+
+
+class TreeImport:
+    """One import. The listings of `roots` cover its keys, and --delete applies to the first."""
+
+    def __init__(
+        self, name: str, context: Context, settings: Settings, client: Client, roots: Sequence[str]
+    ) -> None:
+        self._program = f"kvraftctl {name}"
+        self._context = context
+        self._settings = settings
+        self._client = client
+        self._roots = roots
+        self._wanted: Tree = {}
+        # What the server holds under the wanted keys: values, and None for directories.
+        self._existing: dict[str, str | None] = {}
+        # The keys with the right value that expire on only one side.
+        self._other_ttls: set[str] = set()
+        self._extra: Tree = {}  # what --delete removes
+
+    async def run(self, wanted: Tree, expired: int = 0) -> int:
+        """Import the keys, and return the exit code. `expired` is only reported."""
+        settings = self._settings
+        self._wanted = wanted
+        if settings.delete and not any(self._is_listed(k) for k in wanted if not wanted[k].is_dir):
+            raise CommandFailed(
+                f"--delete: the file has no values for {self._roots[0]}, so nothing was changed; "
+                "to delete all keys there, use `kvraftctl rm --recursive`"
+            )
+        await self._read_server()
+        conflicts = [key for key, value in self._existing.items() if value != wanted[key].value]
+        self._check_conflicts(conflicts)
+        if self._other_ttls and settings.overwrite and not settings.quiet:
+            self._say(
+                f"not imported: the different TTL of {plural(len(self._other_ttls), 'key')} with "
+                f"the right value (first: {min(self._other_ttls)}); use `kvraftctl update` or "
+                "`updatedir`"
+            )
+        blocked = await self._drop_blocked_keys()
+        if settings.dry_run:
+            self._show_plan()
+            return 0
+        if (importer := await self._write(conflicts)) is None:
+            return EXIT_DIFFERENT
+        unchanged = len(self._existing) - len(conflicts)
+        kept = blocked + (len(conflicts) if settings.if_absent else 0)
+        await self._read_server()
+        code = self._report(importer, unchanged, kept, expired)
+        return EXIT_DIFFERENT if blocked and not settings.if_absent else code
+
+    def _say(self, text: str) -> None:
+        print_line(self._context.stderr, text)
+
+    def _is_listed(self, key: str) -> bool:
+        return is_within(key, self._roots[0]) and not is_hidden(key, self._roots[0])
+
+    async def _read_server(self) -> None:
+        self._existing, self._other_ttls, self._extra = {}, set(), {}
+        for root in self._roots:
+            await store_io.as_permitted(
+                lambda path: store_io.scan(self._client, path, time.monotonic, lambda: self._take),
+                root,
+            )
+        if self._extra:
+            # A file need not list the directories of its keys.
+            for kept in (self._roots[0], *(p for key in self._wanted for p in parents_of(key))):
+                self._extra.pop(kept, None)
+
+    def _take(self, entries: Iterable[tuple[str, Entry]]) -> None:
+        for key, entry in entries:
+            if (imported := self._wanted.get(key)) is not None:
+                is_equal = entry.value == imported.value
+                # Equal values are kept once.
+                self._existing[key] = imported.value if is_equal else entry.value
+                if is_equal and (entry.expires_at is None) != (imported.expires_at is None):
+                    self._other_ttls.add(key)
+            elif self._settings.delete and self._is_listed(key):
+                self._extra[key] = entry
+
+    def _check_conflicts(self, conflicts: Sequence[str]) -> None:
+        """Raise CommandFailed if wanted keys have other values that may not be replaced."""
+        if not conflicts or self._settings.if_absent:
+            return
+        if not self._settings.overwrite:
+            raise CommandFailed(
+                f"cannot import: the server has a different value for "
+                f"{plural(len(conflicts), 'key')} (first: {min(conflicts)}); pass --overwrite or "
+                "--if-absent (nothing was written)"
+            )
+        for key in conflicts:
+            if self._existing[key] is None and not (self._settings.delete and self._is_listed(key)):
+                raise CommandFailed(
+                    f"{key} is a directory on the server but not in the file; pass --delete, or "
+                    f"remove it first: kvraftctl rm --recursive {key}"
+                )
+
+    async def _drop_blocked_keys(self) -> int:
+        """Give up the keys below a file that stands in the way of the root; return their number."""
+        root, wanted = self._roots[0], self._wanted
+        top = next((key for key in wanted if is_within(key, root)), None)
+        if top and top not in self._existing:
+            if file := await store_io.file_above(self._client, top):
+                self._say(f"not imported: {root}: {describe_file_above(file)}")
+                self._wanted = {key: wanted[key] for key in wanted if not is_within(key, file)}
+        return len(wanted) - len(self._wanted)
+
+    def _missing_keys(self) -> Iterator[MissingKey]:
+        """Yield the keys to write. --if-absent skips keys with other values, and all below them."""
+        kept: set[str] = set()
+        for key, entry in self._wanted.items():
+            exists = key in self._existing
+            if exists and self._existing[key] == entry.value:
+                continue
+            if self._settings.if_absent and exists:
+                kept.add(key)
+            elif not (kept and any(parent in kept for parent in parents_of(key))):
+                yield MissingKey(key, entry, overwrite=exists)
+
+    def _show_plan(self) -> None:
+        write, count = self._context.stdout.write, 0
+        for key, entry, exists in self._missing_keys():
+            old = f"{_quoted(self._existing[key])} -> " if exists else ""
+            write(f"{'replace' if exists else 'create'} {key} {old}{_quoted(entry.value)}\n")
+            count += 1
+        for key in sorted(self._extra, key=sort_key):
+            write(f"delete {key} {_quoted(self._extra[key].value)}\n")
+        deleted = f", and {len(self._extra)} deleted" if self._settings.delete else ""
+        write(f"dry run: {plural(count, 'key')} would be written{deleted}\n")
+
+    async def _write(self, conflicts: Sequence[str]) -> Importer | None:
+        """Write and delete the keys; None if that has failed, and was reported."""
+        context, settings, later = self._context, self._settings, self._extra
+        count = sum(1 for _ in self._missing_keys())
+        # A directory must go before a file can take its name.
+        first = {
+            k: Entry(None) for k in conflicts if settings.overwrite and self._existing[k] is None
+        }
+        if first:
+            first |= {key: later[key] for key in later if any(p in first for p in parents_of(key))}
+            later = {key: later[key] for key in later if key not in first}
+        async with open_bulk_writer(self._client, global_login(context)) as bulk_writer:
+            importer = Importer(self._client, bulk_writer, time.monotonic)
+            try:
+                with contextlib.closing(Progress(context, settings.quiet)) as progress:
+
+                    async def delete(keys: Tree) -> None:
+                        await importer.delete(
+                            keys, settings.concurrency, lambda n: progress("deleting", n, len(keys))
+                        )
+
+                    await delete(first)
+                    await importer.run(
+                        self._missing_keys(),
+                        settings.concurrency,
+                        lambda done: progress("importing", done, count),
+                    )
+                    await delete(later)
+            except asyncio.CancelledError:
+                self._report_interruption(importer, count)
+                raise
+            except ExceptionGroup as group:
+                if not isinstance(error := group.exceptions[0], ClientError):
+                    raise
+                self._report_interruption(importer, count)
+                self._say(f"{self._program}: {describe_error(error)}")
+                return None
+        return importer
+
+    def _report_interruption(self, importer: Importer, count: int) -> None:
+        deleted = f", {importer.deleted} deleted" if self._settings.delete else ""
+        self._say(
+            f"{self._program}: interrupted: {importer.written} of {count} keys written{deleted}; "
+            "run the same command again to resume"
+        )
+
+    def _report(self, importer: Importer, unchanged: int, kept: int, expired: int) -> int:
+        """Compare the server's keys with the file once more, and print the result."""
+        now, skipped = time.monotonic(), set(importer.skipped)
+        lost = [
+            key
+            for key, entry, _ in self._missing_keys()
+            if (entry.expires_at or now + 1) > now and key not in skipped
+        ]
+        # A directory remains if it has hidden keys, which are not the file's.
+        left = [key for key, entry in self._extra.items() if not entry.is_dir]
+        parts = [f"{plural(importer.written, 'key')} written"]
+        for count, text in (
+            (importer.deleted, "deleted"),
+            (unchanged + importer.existing, "already present"),
+            (kept, "skipped"),
+            (expired, "expired since the export"),
+            (len(importer.skipped) + len(left), "changed by another client"),
+            (len(lost), "not found afterwards"),
+        ):
+            if count:
+                parts.append(f"{count} {text}")
+        mismatched = [*([] if self._settings.if_absent else importer.skipped), *lost, *left]
+        if mismatched or not self._settings.quiet:
+            self._say("imported: " + ", ".join(parts))
+        if mismatched:
+            self._say(
+                f"{self._program}: {mismatched[0]} differs from the file: another client is "
+                "writing to it; stop that client and run the same command again"
+            )
+        return EXIT_DIFFERENT if mismatched else 0
+
+
+def _quoted(value: str | None) -> str:
+    """Quote a whole value, because two values may differ only at their ends."""
+    return "directory" if value is None else json.dumps(value, ensure_ascii=False)

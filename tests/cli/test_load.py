@@ -1,0 +1,88 @@
+"""`load`, and the `--delete` and `--dry-run` that it shares with `import-json`."""
+
+import pytest
+
+from tests.cli.conftest import interrupt
+
+
+def load(member, text, *flags, layout="tree"):
+    return member.ctl("load", "--layout", layout, *flags, "-", "/s", typed=text.encode())
+
+
+def test_mapping_reads_what_was_loaded_and_a_rerun_writes_nothing(target, tmp_path):
+    (path := tmp_path / "flags.json").write_text('{"v": "1.10", "db": {"port": 1e3}}')
+    assert target.ctl("load", "--layout", "json", str(path), "/s").code == 0
+    assert dict(target.client.mapping("/s")) == {"v": "1.10", "db": {"port": 1000}}
+    before = target.client.get("/").etcd_index
+    ran = target.ctl("load", "--layout", "json", "--delete", str(path), "/s")
+    assert ran.err == "imported: 0 keys written, 2 already present\n"
+    assert target.client.get("/").etcd_index == before
+
+
+def test_error_in_the_last_line_writes_nothing(target):
+    ran = load(target, "a: 1\nb: no\n", layout="json")
+    assert (ran.code, target.keys()) == (2, {})
+    assert ran.err.startswith("kvraftctl load: stdin: /s/b: no is ambiguous")
+
+
+def test_delete_is_previewed_and_spares_hidden_keys_and_neighbors(target):
+    for key in ("/s/a", "/s/old", "/s/dir/x", "/s/dir/_hidden", "/s/to-file/x", "/s/to-dir", "/s2"):
+        target.client.set(key, "0")
+    before, text = target.keys(), f"a: {'1' * 50}x\nto-file: 1\nto-dir: {{x: 1}}"
+    assert "/s/to-file is a directory" in load(target, text).err
+    assert load(target, text, "--delete", "--dry-run").out.splitlines() == [
+        f'replace /s/a "0" -> "{"1" * 50}x"',
+        'replace /s/to-dir "0" -> directory',
+        'create /s/to-dir/x "1"',
+        'replace /s/to-file directory -> "1"',
+        "delete /s/dir directory",
+        'delete /s/dir/x "0"',
+        'delete /s/old "0"',
+        'delete /s/to-file/x "0"',
+        "dry run: 4 keys would be written, and 4 deleted",
+    ]
+    assert target.keys() == before
+    assert load(target, text, "--delete").code == 0
+    files = {key for key, value in target.keys().items() if value is not None}
+    assert files == {"/s/a", "/s/to-dir/x", "/s/to-file", "/s2"}
+    assert target.client.get("/s/dir/_hidden").value == "0"
+
+
+@pytest.mark.parametrize("text", ["", "# nothing\n", "{}", "a:\n"])
+def test_empty_file_deletes_nothing(target, text):
+    target.client.set("/s/a", "0")
+    ran = load(target, text, "--delete")
+    assert (ran.code, "the file has no values" in ran.err) == (2, True)
+    assert load(target, text).code == 0
+    assert target.keys() == {"/s": None, "/s/a": "0"}
+
+
+def test_file_at_the_key_itself_is_kept(target):
+    target.client.set("/s", "0")
+    assert load(target, "a: 1", "--delete").code == 1
+    assert target.keys() == {"/s": "0"}
+
+
+@pytest.mark.ci
+def test_rerun_completes_an_interrupted_load(target):
+    target.client.set("/s/old", "0")
+    text = "".join(f"k{number}: {number}\n" for number in range(20_000))
+    target.at_next_write(interrupt)
+    assert load(target, text, "--delete").code == 130
+    assert target.client.get("/s/old").value == "0"
+    assert load(target, text, "--delete").code == 0
+    assert len(target.keys()) == 1 + 20_000
+
+
+def test_import_json_promotes_a_deletion_within_its_key(target):
+    for key in ("/staging/a", "/production/a", "/production/b", "/other", "/_h/x"):
+        target.client.set(key, key)
+    export = target.ctl("export", "--hidden", "/_h", "/staging").out.encode()
+    words = ("import-json", "--overwrite", "--delete")
+    assert target.ctl(*words, "--prefix", "/_h", "-", typed=export).code == 2
+    assert target.ctl(*words, "--to", "/production", "-", typed=export).code == 0
+    assert {key: value for key, value in target.keys().items() if value} == {
+        "/staging/a": "/staging/a",
+        "/production/a": "/staging/a",
+        "/other": "/other",
+    }
