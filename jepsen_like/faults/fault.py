@@ -76,6 +76,10 @@ class FaultContext:
             for operation in self._recorder.history.operations[-RECENT:]
         )
 
+    def fault_times(self) -> list[tuple[float, float]]:
+        """When each injection began and ended, by `time.monotonic`."""
+        return [(self._began_s + one.at_s, self._began_s + one.until_s) for one in self.injections]
+
     def new_client(self) -> Client:
         """A client whose operations are part of the history."""
         return Client(self.cluster, self._recorder, self.rng)

@@ -163,5 +163,9 @@ FAULTS: Final = (
         _partition("isolate the leader under kvraftctl", leader_alone),
         config=CONFIG._replace(workloads=WITH_KVRAFTCTL),
     ),
+    replace(
+        _partition("isolate the leader under job workers", leader_alone),
+        config=CONFIG._replace(workloads=("jobs",)),
+    ),
     Fault("flapping partition", 14, flap, 3, CONFIG),
 )

@@ -11,6 +11,7 @@ from jepsen_like.mutants import (
     clocks,
     consensus,
     emptied,
+    jobs,
     layers,
     leases,
     membership,
@@ -41,6 +42,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *v3.MUTANTS,
     *leases.MUTANTS,
     *layers.MUTANTS,
+    *jobs.MUTANTS,
     *auth.MUTANTS,
     *accidents.MUTANTS,
 )

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import ClusterConfig, NetworkMode
+from jepsen_like.workloads.client_jobs import ClientJobs
 from jepsen_like.workloads.client_locks import ClientLocks
 from jepsen_like.workloads.confd import ConfdFiles
 from jepsen_like.workloads.consumers import Consumers
@@ -45,6 +46,7 @@ DAEMON_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "confd": ConfdFiles,
     "flannel": FlannelPackets,
     "locks": ClientLocks,
+    "jobs": ClientJobs,
 }
 FAULT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "consumers": Consumers,

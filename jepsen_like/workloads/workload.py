@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from jepsen_like.workloads.clients import Recorder
 
 
-LAYERS: Final = ("fleet", "confd", "flannel", "locks")
+LAYERS: Final = ("fleet", "confd", "flannel", "locks", "jobs")
 """The workloads that run daemons or programs, by name."""
 BEGIN_S: Final = 120.0  # for all their interpreters to start together
 AGENT_TTL_S: Final = 10  # shorter, and a busy machine counts as lost; longer, and few faults fit
@@ -57,6 +57,8 @@ class Context(NamedTuple):
     """Whether streams may begin in the past, and end when they are slow; a real etcd's may not."""
     late_s: float = 3.0
     """After all faults: how much later than its TTL a key may expire."""
+    fault_times: Callable[[], list[tuple[float, float]]] = list
+    """Returns when each fault began and ended, by `time.monotonic`."""
 
 
 class Workload(Protocol):

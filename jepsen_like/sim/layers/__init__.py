@@ -1,4 +1,4 @@
-"""Fleet, flannel, confd and the client's locks under faults, in virtual time.
+"""Fleet, flannel, confd and the client's locks and queues under faults, in virtual time.
 
 The daemons are production code. They act on fakes that outlive them, as containers and files
 outlive a daemon. One seed decides what fails and when. Start with `command.py` and `run.py`.

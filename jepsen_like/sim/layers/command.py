@@ -26,7 +26,7 @@ from jepsen_like.options import (
     show_progress,
 )
 from jepsen_like.sim.excuses import Excuse, Skip, print_excuses
-from jepsen_like.sim.layers import auth, confd, empty_start, flannel, fleet, locks
+from jepsen_like.sim.layers import auth, confd, empty_start, flannel, fleet, jobs, locks
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing import virtual
 
@@ -37,12 +37,21 @@ LAYERS: Final[dict[str, Execute]] = {
     "fleet": fleet.execute,
     "flannel": flannel.execute,
     "locks": locks.execute,
+    "jobs": jobs.execute,
     "confd": confd.execute,
     "auth": auth.execute,
     "empty-start": empty_start.execute,
 }
 # These are the shares of all seeds.
-SHARES: Final = {"fleet": 4, "flannel": 2, "locks": 2, "confd": 2, "auth": 1, "empty-start": 1}
+SHARES: Final = {
+    "fleet": 4,
+    "flannel": 2,
+    "locks": 2,
+    "jobs": 2,
+    "confd": 2,
+    "auth": 1,
+    "empty-start": 1,
+}
 HOUR_S: Final = 3600
 
 
@@ -90,8 +99,8 @@ def run_layer(layer: str, seed: int) -> LayerRun:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Simulate fleet, flannel, confd, locks, auth and empty starts under faults in virtual time,"
-        "\none run per seed, and check their guarantees.",
+        "Simulate fleet, flannel, confd, locks, jobs, auth and empty starts under faults in virtual"
+        "\ntime, one run per seed, and check their guarantees.",
         {
             "sim-layers": "run 2,000 seeds (several minutes)",
             "sim-layers --seed 17": "run one seed, and print its events",
