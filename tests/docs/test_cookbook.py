@@ -11,6 +11,7 @@ import random
 import re
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -213,7 +214,7 @@ async def registration(site, source):
     """The balancer lists exactly the running instances."""
     balancer, lists = site.witness, [[]]
     balancer.function(source, "register")
-    watching = printed("client.watch(").replace("break", "pass")
+    watching = printed('client.mapping("/web"').replace("break", "pass")
     balancer.task = asyncio.create_task(balancer.run(watching, print=lists.append))
     site.start(lambda copy: copy.function(source, "register")(f"/web/{copy.name}", copy.name))
     running = {"10.0.0.1:80", *(copy.name for copy in site.copies)}
@@ -229,41 +230,25 @@ async def registration(site, source):
     assert not (await site.read("/web")).nodes
 
 
-async def at_most_once(site, source):
-    """The queue empties, and no job is delivered twice."""
-    fill, drain = source.split("\n", 1)
-    taken = []
-
-    async def take(copy):
-        while True:
-            with suppress(kvraft.DidNotHappen, kvraft.OutcomeUnknown, kvraft.ReadFailed):
-                await copy.run(fill)
-                await copy.run(drain, print=lambda _: taken.append(copy.names["job"].key))
-            await asyncio.sleep(1)
-
-    site.start(take)
-    await site.inject_faults(lambda: site.copies)
-    for copy in site.copies:
-        await copy.stop()
-    await site.witness.run(drain)
-    assert len(taken) == len(set(taken)) > 0
-    assert not (await site.read("/jobs")).nodes
-
-
-async def at_least_once(site, source):
+async def queue(site, source):
     """Without faults, all workers are busy and repeat nothing. With faults, no job is lost."""
     busy, done = {}, []
 
     async def handle(copy, job):
         busy[copy] = job
         await asyncio.sleep(3)
-        done.append(int(busy.pop(copy)))
+        done.append(busy.pop(copy))
+
+    def work(copy):
+        results = SimpleNamespace(put=partial(handle, copy))
+        copy.names |= {"jobs": copy.queue("jobs", attempts=100), "results": results}
+        return copy.function(source, "work")()
 
     async def enqueue(jobs):
         for job in jobs:
-            await site.witness.create_in_order("/jobs", str(job))
+            await site.witness.queue("jobs").put(job)
 
-    site.start(lambda copy: copy.function(source, "work")(partial(handle, copy)))
+    site.start(work)
     await asyncio.sleep(2)  # the queue does not exist yet
     await enqueue(range(8))
     await eventually(lambda: len(set(busy.values())) == COPIES)
@@ -271,18 +256,17 @@ async def at_least_once(site, source):
     assert sorted(done) == list(range(8))
 
     await enqueue(range(8, 40))
-    await site.inject_faults(lambda: [copy for copy in busy if int(busy[copy]) not in done])
+    await site.inject_faults(lambda: [copy for copy in busy if busy[copy] not in done])
     await eventually(lambda: set(done) == set(range(40)))
-    await asyncio.sleep(15)
-    assert not (await site.read("/jobs")).nodes
+    await asyncio.sleep(60)
+    assert not (await site.read("/jobs/jobs")).nodes
 
 
 MARKERS = {
     counter: "def add(",
     claim: "client.claim(",
     registration: "def register(",
-    at_most_once: "compare_and_delete",
-    at_least_once: "def work(",
+    queue: "client.queue(",
 }
 
 
@@ -290,16 +274,6 @@ MARKERS = {
 async def test_recipe_keeps_its_promise(kind, check):
     async with site_of(kind) as site:
         await check(site, printed(MARKERS[check]))
-
-
-async def test_error_of_a_job_ends_the_worker_and_keeps_the_job(kind):
-    async with site_of(kind) as site:
-        copy = site.copies[0]
-        await copy.create_in_order("/jobs", "/missing")
-        work = copy.function(printed(MARKERS[at_least_once]), "work")
-        with pytest.raises(kvraft.KeyNotFound, match="/missing"):
-            await asyncio.wait_for(work(copy.get), 30)
-        assert len((await site.read("/jobs")).nodes) == 1
 
 
 # Two tempting recipes that are wrong. Both take "it has my value" for "my write was applied".

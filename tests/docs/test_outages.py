@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 import kvraft
+from kvraft.client.backlog import JobRecord
 from kvraft.testing import Cluster
 from tests.docs.runner import ROOT, block_with
 from tests.support.loops import until
@@ -112,13 +113,13 @@ class Reader:
 
 async def service_discovery(reader):
     await reader.python(block_with(COOKBOOK, "client.lease("))
-    reader.python(block_with(COOKBOOK, "client.watch(").replace("break", "pass"))
+    reader.python(block_with(COOKBOOK, 'client.mapping("/web"').replace("break", "pass"))
     await until(lambda: reader.printed)
     reader.cancel_at_end(reader.names["registration"])
     yield
     await reader.next_write("/web/a")
     await reader.set("/web/b", "after")
-    await until(lambda: set(reader.names["services"].files) == {"/web/a", "/web/b"})
+    await until(lambda: set(reader.names["services"]) == {"a", "b"})
 
 
 async def watcher(reader):
@@ -175,23 +176,29 @@ async def leader_observer(reader):
 
 
 async def mapping(reader):
-    reader.python(with_endless_work(block_with(COOKBOOK, "client.mapping(")))
+    reader.python(with_endless_work(block_with(COOKBOOK, "dark-mode")))
     await until(lambda: reader.printed)
     yield
-    await reader.set("/settings/size", "2")
-    await until(lambda: dict(reader.names["settings"]) == {"color": {"r": 1}, "size": 2})
+    await reader.set("/flags/size", "2")
+    await until(lambda: dict(reader.names["flags"]) == {"beta": True, "size": 2})
 
 
 async def queue_worker(reader):
-    wait = snippet(COOKBOOK, "await client.wait(")
-    source = block_with(COOKBOOK, "create_in_order")
-    fill, drain = source.split("\n", 1)
-    await reader.python(f"{fill}\n{drain}\n{drain}")
-    task = reader.python(f"{wait}\n{drain}")
+    await reader.python(block_with(COOKBOOK, "client.queue(").replace("worker.cancel()", ""))
+    reader.cancel_at_end(reader.names["worker"])
     yield
-    await reader.set("/jobs/later", "second")
-    await task
-    assert reader.printed == ["first", "second"]
+    await reader.set("/jobs/jobs/later", JobRecord('"second"').text())
+    while await reader.names["results"].get() != "second":
+        pass  # the outage may have repeated the first job
+
+
+async def schedule(reader):
+    loop = snippet(COOKBOOK, "while await client.once_per(").replace("3600", "5")
+    reader.python(f"{loop} print('due')")
+    await until(lambda: reader.printed)
+    yield
+    before = len(reader.printed)
+    await until(lambda: len(reader.printed) > before)
 
 
 async def lock_command(reader):
@@ -280,6 +287,7 @@ RECIPES = {
     "leader observer": leader_observer,
     "mapping": mapping,
     "queue": queue_worker,
+    "schedule": schedule,
     "kvraftctl lock": lock_command,
     "kvraftctl watch": partial(
         watch_command, "guide/getting-started.md", "kvraftctl watch --recursive", "/config/a"
