@@ -144,13 +144,15 @@ def test_kvraftctl_export_can_be_imported(page, cluster, tmp_path, saved):
     go_to(page, "/")
     choose_file(page, path)
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("Import 6 keys from app.json")
+    expect(dialog).to_contain_text("Import 3 keys and 3 directories from app.json")
     expect(dialog).not_to_contain_text("was modified")
     preview(page, "/copy/")
-    expect(dialog).to_contain_text("2 new keys, 1 with a different value, 3 unchanged.")
+    expect(dialog).to_contain_text(
+        "1 new key and 1 new directory, 1 with a different value, 3 unchanged."
+    )
     page.get_by_label("Replace 1 value").check()
     click(page, "Write")
-    expect(page.locator("#notice")).to_have_text("3 keys written.")
+    expect(page.locator("#notice")).to_have_text("2 keys and 1 directory written.")
     expect(row(page, "colour")).to_be_visible()
     assert subtree(client, "/copy") == subtree(client, "/app")
 
@@ -186,8 +188,8 @@ def test_directory_can_be_renamed(page, cluster):
     fill(client)
     before = subtree(client, "/app")
     open_key(page, "app/")
-    rename(page, "/new/app", "6 new keys")
-    expect(page.locator("#notice")).to_have_text("6 keys written.")
+    rename(page, "/new/app", "3 new keys and 3 new directories")
+    expect(page.locator("#notice")).to_have_text("3 keys and 3 directories written.")
     expect(row(page, "app/")).to_have_count(1)
     assert subtree(client, "/new/app") == before
     assert not exists(client, "/app")
@@ -202,7 +204,9 @@ def test_rename_keeps_the_keys_that_were_not_moved(page, cluster):
     client.set("/new/c", "other")
     open_key(page, "a/")
     rename(page, "/new", "1 new key, 1 with a different value")
-    expect(page.locator("#notice")).to_contain_text("1 key written. 2 keys not moved")
+    expect(page.locator("#notice")).to_contain_text(
+        "1 key written. 1 key and 1 directory not moved"
+    )
     assert {key: client.get(key).value for key in ("/new/b", "/new/c", "/a/c", "/a/_hidden")} == {
         "/new/b": "1",
         "/new/c": "other",
@@ -239,8 +243,8 @@ def plan_rename(page, client, keys, to):
 @pytest.mark.parametrize(
     ("method", "notice", "directory"),
     [
-        ("PUT", "Stopped: 1 of 10 keys written, 0 originals deleted.", "app"),
-        ("DELETE", "It was too late to cancel. 10 keys written.", "new"),
+        ("PUT", "Stopped: 1 directory written, 0 keys deleted.", "app"),
+        ("DELETE", "It was too late to cancel. 9 keys and 1 directory written.", "new"),
     ],
 )
 def test_cancel_stops_a_rename_until_it_deletes(page, cluster, method, notice, directory):
@@ -257,7 +261,7 @@ def test_a_rename_that_fails_reports_what_it_has_written(page, cluster):
     plan_rename(page, cluster.client(), {"/app/a": "1", "/app/b": "2"}, "/new")
     page.route("**/keys/new/a?*", lambda route: route.fulfill(status=507, body="no space left"))
     click(page, "Write")
-    text = "Stopped: 2 of 3 keys written, 0 originals deleted. no space left"
+    text = "Stopped: 1 key and 1 directory written, 0 keys deleted. no space left"
     expect(page.get_by_role("alert")).to_have_text(text)
 
 
@@ -267,7 +271,9 @@ def test_an_original_stays_if_its_copy_is_deleted_during_the_preview(page, clust
     client.delete("/new/a")
     lose_response(page)
     click(page, "Write")
-    expect(page.locator("#notice")).to_contain_text("1 key written. 2 keys not moved")
+    expect(page.locator("#notice")).to_contain_text(
+        "1 key written. 1 key and 1 directory not moved"
+    )
     assert values(client) == {"/app/a": "1", "/new/b": "2"}
 
 

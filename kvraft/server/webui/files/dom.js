@@ -191,7 +191,8 @@ export function table(columns, rows) {
 export const number = new Intl.NumberFormat("en").format;
 
 /** `1 key`, `1,234 keys`. */
-export const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 ? "" : "s"}`;
+export const count = (amount, noun, plural = `${noun}s`) =>
+  `${number(amount)} ${amount === 1 ? noun : plural}`;
 
 /** The ascending order of two numbers or strings, for `sort`; it ignores the locale. */
 export const ascending = (a, b) => Number(a > b) - Number(a < b);

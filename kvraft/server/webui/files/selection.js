@@ -18,7 +18,6 @@ import {
   h,
   icon,
   loadingState,
-  number,
   pageHeader,
   render,
   throttle,
@@ -41,8 +40,8 @@ function describe({ entries, complete, isV3 }) {
   const keys = entries.length - directories.length;
   const total = directories.reduce((sum, { size }) => sum + size, keys);
   if (isV3 || !directories.length) return `${start} ${count(total, "key")}`;
-  const noun = directories.length === 1 ? "subdirectory" : "subdirectories";
-  return `${start} ${keys ? `${count(keys, "key")} and ` : ""}${number(directories.length)} ${noun}`;
+  const subdirectories = count(directories.length, "subdirectory", "subdirectories");
+  return `${start} ${keys ? `${count(keys, "key")} and ` : ""}${subdirectories}`;
 }
 
 export class Selection {

@@ -14,7 +14,7 @@ const NAME = {
     h("span", { class: "cut", title: name }, shortened(name)),
   ],
 };
-const VALUE = { title: "Value", sortKey: ({ value }) => value ?? "", cell: valueCell };
+const VALUE = { title: "Value", sortKey: ({ value }) => value ?? "" };
 // A v2 entry has its own TTL, and a v3 entry that of its lease.
 const TTL = {
   title: "TTL",
@@ -35,13 +35,19 @@ const INDEX = {
   cell: ({ modifiedIndex }) => modifiedIndex,
 };
 const COLUMNS = {
-  v2: [NAME, VALUE, TTL, INDEX],
-  v3: [NAME, VALUE, TTL, { ...INDEX, title: "Revision" }],
+  v2: [NAME, { ...VALUE, cell: (entry) => valueCell(entry, "entry", "entries") }, TTL, INDEX],
+  v3: [
+    NAME,
+    { ...VALUE, cell: (entry) => valueCell(entry, "key") },
+    TTL,
+    { ...INDEX, title: "Revision" },
+  ],
 };
 
-function valueCell({ name, value, size }) {
+/** `nouns` say what the size of a directory counts. */
+function valueCell({ name, value, size }, ...nouns) {
   if (!isDirectory(name)) return preview(value, size);
-  return hint(size === null ? "directory" : count(size, "key"));
+  return hint(size === null ? "directory" : count(size, ...nouns));
 }
 
 export class DirectoryTable {

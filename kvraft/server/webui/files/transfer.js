@@ -4,10 +4,10 @@
 import { request, secondsLeft } from "./api.js";
 import { isText, parseJson } from "./bytes.js";
 import { showDialog } from "./dialog.js";
-import { checkbox, count, field, h, saveAs } from "./dom.js";
+import { checkbox, count, field, h, number, saveAs, strong } from "./dom.js";
 import { decode, encode } from "./exported.js";
-import { cleanKey, isBelow, nameOf, pathOf } from "./paths.js";
-import { flatten, keyUrl, read, remove, replace, unlessMissing } from "./v2.js";
+import { cleanKey, isBelow, isDirectory, nameOf, pathOf } from "./paths.js";
+import { flatten, keyUrl, read, remove, replace, search, unlessMissing } from "./v2.js";
 import { preview } from "./values.js";
 
 const MAX_BYTES = 32 << 20; // of a tree or a file: as objects it takes ten times as much
@@ -17,6 +17,19 @@ const PROGRESS_KEYS = 100; // between progress messages
 const TOO_LARGE = "Too much data for a browser. Use `kvraftctl export` and `import-json`.";
 
 const isBinary = ({ key, value = "" }) => !isText(key) || !isText(value);
+
+/** `2 new keys and 1 new directory`, for the adjective `new `. */
+function countNodes(nodes, adjective = "") {
+  const directories = nodes.filter(({ dir }) => dir).length;
+  const keys = nodes.length - directories;
+  const parts = [
+    (keys || !directories) && count(keys, `${adjective}key`),
+    directories && count(directories, `${adjective}directory`, `${adjective}directories`),
+  ];
+  return parts.filter(Boolean).join(" and ");
+}
+
+const nodesOf = (changes) => changes.map(({ node }) => node);
 
 /** A key and its descendants, except hidden ones; each directory before its contents. */
 async function readAll(key) {
@@ -45,7 +58,7 @@ export async function exportKey(key) {
   const binary = all.nodes.find(isBinary);
   const note = binary ? ` Bytes that are not UTF-8 were replaced, first in ${binary.key}.` : "";
   return {
-    text: `${count(all.nodes.length, "key")} exported, without any hidden keys below ${key}.${note}`,
+    text: `${countNodes(all.nodes)} exported, without any hidden keys below ${key}.${note}`,
   };
 }
 
@@ -55,17 +68,17 @@ export async function importFile(file) {
   const { key, hidden, nodes: all, isChanged } = decode(new Uint8Array(await file.arrayBuffer()));
   // Hidden keys that the header does not name are another cluster's state, such as fleet's units.
   const roots = [key, ...hidden].map((root) => pathOf(root, true));
-  const nodes = all.filter((node) =>
+  const isNamed = (node) =>
     roots.some(
       (root) => `${node.key}/`.startsWith(root) && !node.key.includes("/_", root.length - 1),
-    ),
-  );
-  const skipped = all.length - nodes.length;
+    );
+  const [nodes, skipped] = [all.filter(isNamed), all.filter((node) => !isNamed(node))];
   const hints = [
     isChanged && "This file was modified after the export.",
-    skipped > 0 && `${count(skipped, "hidden key")} will be skipped; use kvraftctl import-json.`,
+    skipped.length > 0 &&
+      `${countNodes(skipped, "hidden ")} will be skipped; use kvraftctl import-json.`,
   ].map((text) => text && h("p", { class: "hint" }, text));
-  const title = `Import ${count(nodes.length, "key")} from ${file.name}`;
+  const title = `Import ${countNodes(nodes)} from ${file.name}`;
   return askDestination(title, key, hints, (job) => transfer(nodes, key, { ...job, hidden }));
 }
 
@@ -81,8 +94,21 @@ export async function renameKey(key) {
     if (binary) {
       throw new Error(`Cannot copy ${binary.key} in a browser: its name or value is not UTF-8.`);
     }
-    return transfer(nodes, key, { ...job, isMove: !isCopy });
+    const warning = nodes[0].dir && (await hiddenWarning(key));
+    return transfer(nodes, key, { ...job, isMove: !isCopy, warning });
   });
+}
+
+/** Says what `readAll` omits below a directory; null if nothing. */
+async function hiddenWarning(key) {
+  const { entries, complete } = await search(`${key}/`, { text: "/_", hidden: true });
+  // The directory itself may be hidden, and then all paths match.
+  const names = entries.map(({ name }) => name).filter((name) => `/${name}`.includes("/_"));
+  if (!complete) return "Hidden keys will be skipped.";
+  const nodes = names.map((name) => ({ dir: isDirectory(name) }));
+  return names.length
+    ? `${countNodes(nodes, "hidden ")} will be skipped, such as ${key}/${names[0]}.`
+    : null;
 }
 
 function askDestination(title, key, more, act) {
@@ -95,35 +121,41 @@ function askDestination(title, key, more, act) {
 // --- changes ---
 
 /** Preview the writes, then perform them. Null if the user cancels. */
-async function transfer(nodes, from, { to, hidden = [], isMove, report, signal }) {
+async function transfer(nodes, from, { to, hidden = [], isMove, warning, report, signal }) {
   const place = (key) => cleanKey(`${to}/${key.slice(from.length)}`);
-  const copies = unexpired(nodes).map((node) => ({ node, key: place(node.key) }));
+  const { alive, expired } = splitExpired(nodes);
+  const warnings = [
+    warning,
+    expired.length > 0 &&
+      `${countNodes(expired, "expired ")} will be skipped, such as ${expired[0].key}.`,
+  ];
+  const copies = alive.map((node) => ({ node, key: place(node.key) }));
   const changes = await compare(
     copies.filter(({ key }) => key !== "/"),
     [to, ...hidden.map(place)],
   );
-  const wanted = !signal.aborted && (await confirmPlan(to, changes, isMove));
+  const wanted = !signal.aborted && (await confirmPlan(to, changes, isMove, warnings));
   if (!wanted) return null;
   const moves = isMove ? copies : [];
-  const job = { report, signal, written: 0, deleted: 0, left: 0 };
+  const job = { report, signal, written: new Set(), deleted: [], left: [] };
   try {
     await writeAll(wanted, moves, job);
     await removeAll(moves, job);
   } catch (error) {
-    const deleted = isMove ? `, ${count(job.deleted, "original")} deleted` : "";
-    const done = `Stopped: ${job.written} of ${count(wanted.length, "key")} written${deleted}.`;
+    const deleted = isMove ? `, ${countNodes(job.deleted)} deleted` : "";
+    const done = `Stopped: ${countNodes([...job.written])} written${deleted}.`;
     const text = error === signal.reason ? done : `${done} ${error.message}`;
     if (signal.aborted) return { text };
     report(text, "bad"); // a login may follow
     throw Object.assign(error, { message: text });
   }
-  const skipped = wanted.length - job.written;
+  const skipped = nodesOf(wanted).filter((node) => !job.written.has(node));
   const notes = [
     signal.aborted && "It was too late to cancel.",
-    `${count(job.written, "key")} written.`,
-    skipped && `${count(skipped, "key")} skipped: changed by another client.`,
-    job.left &&
-      `${count(job.left, "key")} not moved: hidden, changed concurrently, or not replaced.`,
+    `${countNodes([...job.written])} written.`,
+    skipped.length && `${countNodes(skipped)} skipped: changed by another client.`,
+    job.left.length &&
+      `${countNodes(job.left)} not moved: hidden, changed concurrently, or not replaced.`,
   ];
   return {
     path: pathOf(to, nodes[0]?.key !== from || nodes[0].dir),
@@ -131,16 +163,17 @@ async function transfer(nodes, from, { to, hidden = [], isMove, report, signal }
   };
 }
 
-/** Drop expired nodes and their descendants. */
-function unexpired(nodes) {
-  let expired = null;
-  return nodes.filter((node) => {
-    if (expired !== null && isBelow(node.key, expired)) return false;
-    const left = secondsLeft(node);
-    if (left === null || left > 0) return true;
-    expired = node.key;
-    return false;
-  });
+/** A node also expires with its directory. */
+function splitExpired(nodes) {
+  const [alive, expired] = [[], []];
+  let top = null; // the last key that has expired by its own TTL
+  for (const node of nodes) {
+    const isInside = top !== null && isBelow(node.key, top);
+    const isOverdue = (secondsLeft(node) ?? Infinity) <= 0;
+    if (isOverdue && !isInside) top = node.key;
+    (isOverdue || isInside ? expired : alive).push(node);
+  }
+  return { alive, expired };
 }
 
 /** Compare the keys with those at the destination. */
@@ -160,7 +193,7 @@ async function compare(changes, roots) {
 }
 
 /** The changes that the user confirms, or null. */
-async function confirmPlan(to, changes, isMove) {
+async function confirmPlan(to, changes, isMove, warnings) {
   const different = changes.filter(
     ({ existing, node }) => existing && existing.value !== node.value,
   );
@@ -178,7 +211,7 @@ async function confirmPlan(to, changes, isMove) {
   );
   const rest = all.length - shown.length;
   const summary =
-    `${count(missing.length, "new key")}, ${different.length} with a different value, ` +
+    `${countNodes(nodesOf(missing), "new ")}, ${different.length} with a different value, ` +
     `${changes.length - all.length} unchanged.`;
   const expiring = changes.find(({ existing, node }) => existing?.expiration && !node.expiration);
   const replace = checkbox(`Replace ${count(different.length, "value")}`, { name: "replace" });
@@ -186,6 +219,7 @@ async function confirmPlan(to, changes, isMove) {
     `Write to ${to}?`,
     [
       h("p", null, summary),
+      warnings.filter(Boolean).map((text) => h("p", null, strong(text))),
       isMove && h("p", null, "The originals are deleted once they are copied."),
       expiring &&
         h("p", { class: "hint" }, `${expiring.key} has a TTL, so what is copied there may expire.`),
@@ -203,6 +237,10 @@ async function hasCopy({ node, key }) {
   return copy !== null && copy.value === node.value;
 }
 
+function reportProgress(job, step, done, total) {
+  if (done % PROGRESS_KEYS === 0) job.report(`${step}: ${number(done)} of ${number(total)} …`);
+}
+
 async function writeAll(changes, moves, job) {
   const originals = new Map(moves.map((move) => [move.node.key, move]));
   const put = async (change) => {
@@ -214,9 +252,8 @@ async function writeAll(changes, moves, job) {
     // A browser may repeat a write whose response was lost.
     if (!(await unlessConflict(replace(key, existing, content, node))) && !(await hasCopy(change)))
       return;
-    if (++job.written % PROGRESS_KEYS === 0) {
-      job.report(`${job.written} of ${count(changes.length, "key")} written …`);
-    }
+    job.written.add(node);
+    reportProgress(job, "Writing", job.written.size, changes.length);
   };
   const directories = changes.filter(({ node }) => node.dir);
   const keys = changes.filter(({ node }) => !node.dir);
@@ -234,14 +271,16 @@ async function writeAll(changes, moves, job) {
 async function removeAll(moves, job) {
   const destinations = new Set(moves.map(({ key }) => key));
   let hasBegun = false;
+  let visited = 0;
   const drop = async ({ node, key }) => {
+    reportProgress(job, "Deleting the originals", visited++, moves.length);
     if (destinations.has(node.key)) return;
     const isCopied = await hasCopy({ node, key });
     if (!hasBegun) job.signal.throwIfAborted();
     hasBegun ||= isCopied;
     const path = pathOf(node.key, node.dir);
-    if (isCopied && (await unlessConflict(unlessMissing(remove(path, node, false))))) job.deleted++;
-    else job.left++;
+    const isDeleted = isCopied && (await unlessConflict(unlessMissing(remove(path, node, false))));
+    (isDeleted ? job.deleted : job.left).push(node);
   };
   const keys = moves.filter(({ node }) => !node.dir);
   await each(keys, drop);
