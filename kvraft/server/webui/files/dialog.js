@@ -1,7 +1,7 @@
 // Modal dialogs. A dialog stays open, and keeps its input, until its action succeeds.
 
 import { credentials } from "./api.js";
-import { buttonRow, field, h, submitOnCtrlEnter } from "./dom.js";
+import { buttonRow, field, h, inOrder, submitOnCtrlEnter } from "./dom.js";
 import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
 
@@ -53,7 +53,14 @@ export function showDialog(
       h("button", { type: "submit", class: danger ? "primary danger" : "primary" }, submitLabel),
     ];
     const handlers = { onsubmit: submit, onkeydown: submitOnCtrlEnter };
-    const form = h("form", handlers, h("h2", null, title), content, status, buttonRow(buttons));
+    const form = h(
+      "form",
+      handlers,
+      h("h2", null, inOrder(title)),
+      content,
+      status,
+      buttonRow(buttons),
+    );
     const dialog = h("dialog", { "aria-label": title, oncancel: cancel }, form);
     dialog.addEventListener("close", () => {
       closed.abort();

@@ -2,6 +2,7 @@
 // events.
 
 import { ancestorsOf, isDirectory } from "./paths.js";
+import { PREVIEW_CHARACTERS } from "./values.js";
 
 const HIGHLIGHT_MS = 1500; // how long a changed entry is marked
 
@@ -40,7 +41,8 @@ class Directory {
       if (node.dir) this.#remove(name.slice(0, -1)); // a v2 directory can replace a key
       const { value = "", modifiedIndex, ttl, lease, readAt } = node;
       const size = node.dir ? (this.#find(name)?.size ?? 0) : node.size;
-      this.#put(name, { value: value.slice(0, 200), size, modifiedIndex, ttl, lease, readAt });
+      const start = value.slice(0, PREVIEW_CHARACTERS + 1); // one more shows that it is cut
+      this.#put(name, { value: start, size, modifiedIndex, ttl, lease, readAt });
     }
   }
 

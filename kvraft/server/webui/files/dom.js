@@ -130,13 +130,25 @@ export const checkbox = (label, attributes) =>
   h("label", null, h("input", { type: "checkbox", ...attributes }), label);
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
 
-const TAIL = /.{8}$/su; // the end of a name, which often is all that tells it from its neighbors
+const TAIL = /.{1,8}$/su; // the end of a name, which often is all that tells it from its neighbors
 const MAX_UNCUT = 12; // characters, which fit everywhere
+
+const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{1e800}-\u{1efff}\p{Bidi_C}]/u;
+const JOINING = /[\p{M}\p{Join_C}\p{EMod}\p{RI}]/u; // these form one glyph with a neighbor
+
+/** A text with paths. Right-to-left names would otherwise swap places across a slash. */
+export function inOrder(text) {
+  if (!RIGHT_TO_LEFT.test(text)) return text;
+  const names = text.split(/(?<=\/)/).map((name) => h("bdi", { dir: "ltr" }, name));
+  return h("span", null, names);
+}
 
 /** The children of an element of the class `cut`, which omits the middle if it is too narrow. */
 export function shortened(name) {
+  if (RIGHT_TO_LEFT.test(name)) return inOrder(name);
   if (name.length <= MAX_UNCUT) return name;
-  const tail = TAIL.exec(name.slice(-32))?.[0] ?? "";
+  const canSplit = !JOINING.test(name.slice(-32));
+  const tail = canSplit ? TAIL.exec(name.slice(-32))[0] : "";
   return [name.slice(0, name.length - tail.length), tail].map((part) => h("span", null, part));
 }
 

@@ -25,6 +25,7 @@ import {
 import { Editor, isRefresh } from "./editor.js";
 import { ancestorsOf, deletes, isDirectory, nameOf } from "./paths.js";
 import { DirectoryTable } from "./table.js";
+import { leaseId } from "./v3.js";
 import { formatJson, hexDump, highlight, isBinary, MAX_FORMATTED } from "./values.js";
 import { Versions } from "./versions.js";
 
@@ -305,7 +306,7 @@ export class Selection {
       node.version && `version ${node.version}`,
       node.modifiedIndex && `modified at ${indexName} ${node.modifiedIndex}`,
       node.createdIndex && `created at ${indexName} ${node.createdIndex}`,
-      node.lease && `lease ${node.lease.toString(16)}`,
+      node.lease && `lease ${leaseId(node.lease)}`,
     ]
       .filter(Boolean)
       .map((fact) => h("span", null, fact))

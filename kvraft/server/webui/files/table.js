@@ -5,6 +5,7 @@ import { isRecent } from "./directories.js";
 import { ascending, button, count, duration, h, hint, icon, render, shortened } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { isDirectory } from "./paths.js";
+import { leaseId } from "./v3.js";
 import { preview } from "./values.js";
 
 const NAME = {
@@ -14,7 +15,13 @@ const NAME = {
     h("span", { class: "cut", title: name }, shortened(name)),
   ],
 };
-const VALUE = { title: "Value", sortKey: ({ value }) => value ?? "" };
+const VALUE = {
+  title: "Value",
+  sortKey({ name, value, size }) {
+    if (isDirectory(name)) return size ?? 0;
+    return /^-?\d+(\.\d+)?\s*$/.test(value) ? Number(value) : value;
+  },
+};
 // A v2 entry has its own TTL, and a v3 entry that of its lease.
 const TTL = {
   title: "TTL",
@@ -25,7 +32,7 @@ const TTL = {
   cell(entry, leases) {
     const left = secondsLeft(leases.get(entry.lease) ?? entry);
     if (!entry.lease) return left === null ? "" : duration(left);
-    const title = `lease ${entry.lease.toString(16)}`;
+    const title = `lease ${leaseId(entry.lease)}`;
     return h("span", { title }, left === null ? "…" : duration(left));
   },
 };
@@ -102,8 +109,15 @@ export class DirectoryTable {
 
   #sort(entries) {
     const { sortKey } = this.#columns[this.#order.column];
+    // Numbers come before texts.
     const sorted = sortKey
-      ? entries.toSorted((a, b) => ascending(sortKey(a, this.#leases), sortKey(b, this.#leases)))
+      ? entries
+          .map((entry) => [sortKey(entry, this.#leases), entry])
+          .sort(
+            ([a], [b]) =>
+              ascending(typeof a === "string", typeof b === "string") || ascending(a, b),
+          )
+          .map(([, entry]) => entry)
       : entries;
     return this.#order.isDescending ? sorted.toReversed() : sorted;
   }

@@ -4,7 +4,7 @@
 import { request, secondsLeft } from "./api.js";
 import { isText, parseJson } from "./bytes.js";
 import { showDialog } from "./dialog.js";
-import { checkbox, count, field, h, number, saveAs, strong } from "./dom.js";
+import { checkbox, count, field, h, inOrder, number, saveAs, strong } from "./dom.js";
 import { decode, encode } from "./exported.js";
 import { cleanKey, isBelow, isDirectory, nameOf, pathOf } from "./paths.js";
 import { flatten, keyUrl, read, remove, replace, search, unlessMissing } from "./v2.js";
@@ -205,7 +205,7 @@ async function confirmPlan(to, changes, isMove, warnings) {
       "li",
       null,
       h("span", null, existing ? "differs" : "new"),
-      h("span", null, key),
+      h("span", null, inOrder(key)),
       preview(node.dir ? "" : node.value),
     ),
   );

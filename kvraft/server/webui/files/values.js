@@ -1,10 +1,12 @@
 // Displays values: highlighted JSON, hex dumps and previews.
 
+import { utf8Bytes } from "./api.js";
 import { isText } from "./bytes.js";
 import { byteSize, h, hint } from "./dom.js";
 import { hex } from "./v3.js";
 
 export const MAX_FORMATTED = 65536; // characters of a value; a longer one is shown as stored
+export const PREVIEW_CHARACTERS = 200;
 const TOKEN = /"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 
 /**
@@ -71,9 +73,11 @@ export function hexDump(bytes) {
 
 /** The start of a value, on one line. `size` is that of the whole value, if it is known. */
 export function preview(value, size) {
-  // Cut within a character.
-  const start = value.length < size ? value.replace(/\udcff{1,3}$/u, "") : value;
-  if (!isBinary(start.slice(0, 200))) return h("code", null, start.slice(0, 200));
+  const start = value.slice(0, PREVIEW_CHARACTERS);
+  const isCut = start.length < value.length || utf8Bytes(start).length < size;
+  // The server may have cut within a character.
+  const text = value.length < size ? start.replace(/\udcff{1,3}$/u, "") : start;
+  if (!isBinary(text)) return h("code", null, isCut || text !== start ? `${text}…` : text);
   return hint(size ? `binary, ${byteSize(size)}` : "binary");
 }
 
