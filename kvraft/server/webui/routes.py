@@ -14,7 +14,7 @@ from kvraft.core.auth.model import User
 from kvraft.core.auth.permission import below
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.path import clean
-from kvraft.core.store.view import NameQuery
+from kvraft.core.store.view import PREVIEW_BYTES, NameQuery
 from kvraft.lib.http.guards import WEB_UI_PATH
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.client_port import ClientPort
@@ -32,11 +32,13 @@ if TYPE_CHECKING:
 # A listing or a search returns at most this many names. They take about 20 MB, and a browser sorts
 # them in 0.5 s.
 MAX_NAMES: Final = 200_000
-# This limits the number of parameters in a query string. `_parse_name_query` uses seven.
+# This limits the number of parameters in a query string. `_parse_name_query` uses eight.
 MAX_FIELDS: Final = 10
 # This limits the search text; preparing a search for that much takes 3 ms. The v3 list of leases
-# also cuts keys to this length.
+# names longer keys only on request.
 MAX_TEXT_BYTES: Final = 4096
+# This much of a lock's value includes its holder's PID and time, after a host name of 64 bytes.
+LONG_PREVIEW_BYTES: Final = 128
 
 
 NAMES: Final = WEB_UI_PATH + b"names/"
@@ -189,6 +191,7 @@ def _parse_name_query(query: bytes) -> NameQuery:
         b"hidden" in given,
         0 if b"count" in given else min(limit, MAX_NAMES),
         b"details" in given,
+        LONG_PREVIEW_BYTES if b"long" in given else PREVIEW_BYTES,
     )
 
 

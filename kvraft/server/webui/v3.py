@@ -9,15 +9,16 @@ from __future__ import annotations
 import json
 import re
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.index import MOD_REVISION, PAGE_KEYS, prefix_end
 from kvraft.core.mvcc.messages import READ, EmptyRequest, KeyValue
-from kvraft.core.mvcc.slices import Meter, Steps
+from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.core.replica.renewals import MAX_REQUEST_LEASES, LeaseReply
 from kvraft.core.store.text_search import TextSearch
 from kvraft.core.store.view import PREVIEW_BYTES
@@ -31,8 +32,10 @@ if TYPE_CHECKING:
 
 # A listing ends once it exceeds this size, which leaves room for MAX_NAMES rows of 160 bytes.
 MAX_LISTING_BYTES: Final = 32 << 20
-# This limits the holders and waiters listed for all locks together. More would be too many to read.
-MAX_CONTENDERS: Final = 2000
+# This limits the locks in a response. More would be too many to read.
+MAX_LOCKS: Final = 2000
+# This limits the clients that are named for each lock; the others are only counted.
+CONTENDERS_PER_LOCK: Final = 6
 # This limits the leases in one response, so that one request to the leader can fetch their TTLs.
 MAX_LEASES: Final = MAX_REQUEST_LEASES
 # Up to this many keys are listed for each lease, to show what the lease belongs to.
@@ -42,6 +45,7 @@ MAX_REVISIONS: Final = 20
 # About this many bytes are searched or encoded per microsecond.
 SCANNED_BYTES_PER_US: Final = 256
 
+_CREATED: Final = attrgetter("create_revision")
 _LOCK_PREFIX: Final = b"/locks/"  # of etcd3gw and python-etcd3
 # aetcd takes any key, and stores a binary version 1 UUID in it.
 _is_binary_uuid: Final = re.compile(rb".{6}[\x10-\x1f].[\x80-\xbf].{7}", re.DOTALL).fullmatch
@@ -54,6 +58,7 @@ class NamesRequest(NamedTuple):
     text: bytes = b""
     in_values: bool = False
     limit: int = 0
+    lease: int = 0  # lists the keys of this lease instead
 
 
 class LeasesRequest(NamedTuple):
@@ -145,30 +150,91 @@ def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> St
         yield
 
 
-def _contenders(keyspace: KeySpace, call: Call, listing: _Listing) -> Steps[None]:
-    """List the keys of locks and elections that the caller may read.
+def _records_of_lease(keyspace: KeySpace, lease: int, revision: int) -> Iterator[list[KeyValue]]:
+    """Yield the keys of a lease in batches, between which they may change."""
+    last = b""
+    while (attached := keyspace.lease_keys.get(lease)) and (keys := attached.after(last, BATCH)):
+        yield [record for key in keys if (record := keyspace.index.get(key, revision))]
+        last = keys[-1]
 
-    etcd's own are queues of keys `NAME/LEASE`. A lock of a Python client is one key with a lease.
-    """
-    revision = keyspace.revision
-    for lease in list(keyspace.lease_keys):
-        suffix, keys = b"/%x" % lease, [b""]
-        while keys and lease in keyspace.lease_keys:
-            keys = keyspace.lease_keys[lease].after(keys[-1], PAGE_KEYS)
-            for key in keys:
-                record = keyspace.index.get(key, revision)
-                if record and (key.endswith(suffix) or _is_single_key_lock(record)):
-                    with suppress(RpcError):
-                        call.backend.store.rights(call.caller).require_range(READ, key)
-                        listing.rows.append([*_key_row(record, 0), str(record.create_revision)])
-            if listing.meter.spend(5 + 2 * len(keys)):
+
+def _attached(keyspace: KeySpace, call: Call, lease: int, listing: _Listing) -> Steps[None]:
+    for records in _records_of_lease(keyspace, lease, keyspace.revision):
+        call.backend.store.rights(call.caller).require_lease(READ, lease)
+        for record in records:
+            listing.rows.append(_key_row(record, 0))
+            if listing.meter.spend(5 + len(record.key) // SCANNED_BYTES_PER_US):
                 if not listing.flush():
                     return
                 yield
 
 
-def _is_single_key_lock(record: KeyValue) -> bool:
-    return record.key.startswith(_LOCK_PREFIX) or _is_binary_uuid(record.value) is not None
+class _Place(NamedTuple):
+    """The keys of a lock: all with the prefix `NAME/` if it is a queue, or else one key."""
+
+    start: bytes
+    is_queue: bool
+
+    @property
+    def end(self) -> bytes | None:
+        return prefix_end(self.start) if self.is_queue else self.start + b"\0"
+
+
+def _place_of(record: KeyValue) -> _Place | None:
+    """etcd's locks are queues of keys `NAME/LEASE`. One of a Python client is a single key."""
+    if not record.lease:
+        return None
+    if record.key.endswith(b"/%x" % record.lease):
+        return _Place(record.key[: record.key.rindex(b"/") + 1], True)
+    if record.key.startswith(_LOCK_PREFIX) or _is_binary_uuid(record.value):
+        return _Place(record.key, False)
+    return None
+
+
+def _lock_rows(keyspace: KeySpace, call: Call, listing: _Listing) -> Steps[None]:
+    """List the first locks by name, of those whose keys the caller may all read."""
+    revision, places = keyspace.revision, list[_Place]()
+    for lease in list(keyspace.lease_keys):
+        for records in _records_of_lease(keyspace, lease, revision):
+            for place in filter(None, map(_place_of, records)):
+                at = bisect_left(places, place)
+                if places[at : at + 1] != [place]:
+                    with suppress(RpcError):
+                        call.backend.store.rights(call.caller).require_interval(
+                            READ, place.start, place.end
+                        )
+                        places.insert(at, place)
+                        del places[MAX_LOCKS + 1 :]
+            if listing.meter.spend(5 * len(records)):
+                yield
+        if listing.meter.spend(3):
+            yield
+    for place in places:
+        row = yield from _lock_row(keyspace, place, revision, listing.meter)
+        listing.rows.append(row)
+        if not listing.flush():
+            return
+
+
+def _lock_row(keyspace: KeySpace, place: _Place, revision: int, meter: Meter) -> Steps[list[Any]]:
+    """Return `[start, is a queue, number of contenders, the first of them, blocking key]`.
+
+    As in `kvraft.server.v3.concurrency`, a contender waits for every older key below `NAME/`. So
+    the lock `db` has no holder while the oldest such key belongs to the lock `db/users`.
+    """
+    count, first, oldest = 0, list[KeyValue](), list[KeyValue]()
+    for page, low, high in keyspace.index.spans(place.start, place.end, BATCH):
+        records = page.records(low, high, revision)
+        own = [record for record in records if _place_of(record) == place]
+        count += len(own)
+        first = sorted(first + own, key=_CREATED)[:CONTENDERS_PER_LOCK]
+        oldest = sorted(oldest + records, key=_CREATED)[:1]
+        if meter.spend(30 + 2 * (high - low) + len(place.start) // SCANNED_BYTES_PER_US):
+            yield
+    rows = [[*_key_row(record, len(place.start)), str(record.create_revision)] for record in first]
+    is_blocked = oldest[0].create_revision < first[0].create_revision
+    blocker = oldest[0].key.decode("latin-1") if is_blocked else None
+    return [place.start.decode("latin-1"), place.is_queue, count, rows, blocker]
 
 
 def _lease_rows(call: Call, ids: Sequence[int]) -> Steps[list[list[Any]]]:
@@ -211,12 +277,17 @@ def _keys_of_lease(call: Call, lease_id: int) -> tuple[int, list[str]]:
     keys = store.keyspace.lease_keys.get(lease_id)
     if keys is None:
         return 0, []
-    first = keys.after(b"", KEYS_PER_LEASE)
-    return sum(map(len, keys.pages)), [key[:MAX_TEXT_BYTES].decode("latin-1") for key in first]
+    first = islice(chain.from_iterable(keys.pages), KEYS_PER_LEASE)
+    named = [key.decode("latin-1") for key in first if len(key) <= MAX_TEXT_BYTES]
+    return sum(map(len, keys.pages)), named
 
 
 def _read(
-    call: Call, prefix: bytes | None, limit: int, scan: Callable[..., Steps[None]], argument: object
+    call: Call,
+    prefix: bytes | None,
+    limit: int,
+    scan: Callable[..., Steps[None]],
+    *arguments: object,
 ) -> Steps[list[bytes]]:
     """Scan the current revision, for a user who may read all keys with the prefix, if any."""
     store, listing = call.backend.store, _Listing(limit)
@@ -226,7 +297,7 @@ def _read(
     revision, pinned = keyspace.revision, keyspace.compacted
     keyspace.pin(pinned)
     try:
-        yield from scan(keyspace, argument, listing)
+        yield from scan(keyspace, *arguments, listing)
     finally:
         keyspace.unpin(pinned)
     return listing.finish(revision)
@@ -236,12 +307,14 @@ async def _names(request: NamesRequest, call: Call) -> list[bytes]:
     if len(request.text) > MAX_TEXT_BYTES:
         raise RpcError(Code.INVALID_ARGUMENT, f"the text is longer than {MAX_TEXT_BYTES} bytes")
     limit = request.limit if 0 < request.limit < MAX_NAMES else MAX_NAMES
+    if request.lease:
+        return await call.backend.run(_read(call, None, limit, _attached, call, request.lease))
     scan = _matches if request.text else _children
     return await call.backend.run(_read(call, request.prefix, limit, scan, request))
 
 
 async def _locks(_: EmptyRequest, call: Call) -> list[bytes]:
-    return await call.backend.run(_read(call, None, MAX_CONTENDERS, _contenders, call))
+    return await call.backend.run(_read(call, None, MAX_LOCKS, _lock_rows, call))
 
 
 async def _revisions(request: RevisionsRequest, call: Call) -> list[bytes]:

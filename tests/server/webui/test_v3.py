@@ -94,9 +94,11 @@ def test_users_see_only_what_they_may_read(cluster):
     token = call(url, "v3/auth/authenticate", name="alice", password="pw")["token"]
     assert names(url, token, prefix=b64("apps/shop/"))["names"] == [["lock/", 1]]
     (lock,) = call(url, "v3readonly/ui/locks", token)["names"]
-    assert (lock[0], lock[4]) == ("apps/shop/lock/7fffffffffffffff", str(2**63 - 1))
+    assert (lock[0], lock[3][0][4]) == ("apps/shop/lock/", str(2**63 - 1))
     (lease,) = call(url, "v3readonly/ui/leases", token)["names"]
-    assert lease[4] == [lock[0]]
+    assert lease[4] == ["apps/shop/lock/7fffffffffffffff"]
+    assert names(url, token, lease=lease[0])["names"][0][0] == lease[4][0]
+    assert rejection(lambda: names(url, token, lease=11))[0] == 403
     assert len(call(url, "v3readonly/ui/leases", token, ids=[11])["names"][0]) == 3  # no keys
     assert b"user name is empty" in rejection(lambda: call(url, "v3readonly/ui/leases"))[1]
     assert rejection(lambda: names(url, token))[0] == 403
@@ -130,7 +132,7 @@ def test_single_key_locks_are_told_from_other_keys_with_leases(cluster):
     put(url, "services/web", "sixteen letters.", lease=0xA1)
     put(url, "/locks/readme", "no lease")
     found = call(url, "v3readonly/ui/locks")["names"]
-    assert [row[0] for row in found] == ["nightly-report", "/locks/billing"]
+    assert [row[0] for row in found] == ["/locks/billing", "nightly-report"]
 
 
 @three_with_v3
@@ -174,3 +176,22 @@ def test_a_foreign_origin_can_send_reads_but_neither_write_nor_see_responses(clu
     login = rejection(lambda: post("v3readonly/auth/authenticate", {}, "application/json"))
     assert b"authentication is not enabled" in login[1]
     assert names(url)["names"] == []
+
+
+@with_v3
+def test_revisions_are_listed_across_deletions_back_to_a_compaction(cluster):
+    (url,) = cluster.urls
+    put(url, "a", "first")
+    put(url, "other", "")
+    call(url, "v3/kv/deleterange", key=b64("a"))
+    for number in range(19):
+        put(url, "a", str(number))
+    revisions = partial(call, url, "v3readonly/ui/revisions", key=b64("a"))
+    newest = revisions()
+    assert newest["names"] == [[str(revision), revision == 4] for revision in range(23, 3, -1)]
+    assert not newest["complete"]
+    assert revisions(before=4) == {"revision": "23", "complete": True, "names": [["2", False]]}
+    call(url, "v3/kv/compaction", revision=3)
+    assert revisions(before=4)["names"] == [["3", False]]
+    call(url, "v3/kv/compaction", revision=5)
+    assert revisions(before=6)["names"] == [["5", False]]

@@ -40,7 +40,7 @@ OPEN_TO_EVERYBODY = {
 OPEN_TO_ANY_USER = {"http": "", "v3": "Alarm LeaseGrant Status ui/leases ui/locks"}
 OPEN_TO_READERS = {
     "http": "/ui/names/ /v2/keys /v2/keys/",
-    "v3": "Leader LeaseLeases LeaseTimeToLive Observe Range Txn Watch ui/names",
+    "v3": "Leader LeaseLeases LeaseTimeToLive Observe Range Txn Watch ui/names ui/revisions",
 }
 
 GATEWAYS = [prefix.decode() for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX)]

@@ -150,7 +150,6 @@ export function checkLogin(user) {
  * with its `keyCount` and its first `keys`.
  */
 export async function readLeases(ids) {
-  if (ids?.length === 0) return { leases: [], complete: true };
   const { names: rows, complete } = await call("ui/leases", { ids });
   const readAt = Date.now();
   const leases = rows.map(([id, ttl, grantedTtl, keyCount, keys]) => ({
@@ -164,11 +163,15 @@ export async function readLeases(ids) {
   return { leases, complete };
 }
 
-/** The leases of the first of these nodes, by ID; none if they cannot be read. */
+/** The leases of these nodes, by ID; none if they cannot be read. */
 export async function leasesOf(nodes) {
-  const ids = [...new Set(nodes.map(({ lease }) => lease).filter(Boolean))].slice(0, MAX_LEASES);
-  const { leases } = await readLeases(ids).catch(() => ({ leases: [] }));
-  return new Map(leases.map((lease) => [lease.id, lease]));
+  const ids = [...new Set(nodes.map(({ lease }) => lease).filter(Boolean))];
+  const found = new Map();
+  while (ids.length) {
+    const { leases } = await readLeases(ids.splice(0, MAX_LEASES)).catch(() => ({ leases: [] }));
+    for (const lease of leases) found.set(lease.id, lease);
+  }
+  return found;
 }
 
 async function readAt(path, revision, quorum) {
@@ -196,21 +199,21 @@ export async function revisions(path, before) {
   return { nodes: nodes.filter(Boolean), hasMore: !complete && !isCompacted, isCompacted };
 }
 
-/** Call one of the member's routes that list names; see v3.py. */
-export async function names(route, message, signal) {
-  const { names: rows, revision, complete } = await call(`ui/${route}`, message, { signal });
-  const entries = rows.map(([name, size, preview, modified, lease, created]) => {
-    if (preview === undefined) return { name: printable(name), size };
-    const [modifiedIndex, createdIndex] = [BigInt(modified), created && BigInt(created)];
-    return {
-      name: pathOfKey(name),
-      size,
-      value: textOf(preview),
-      modifiedIndex,
-      createdIndex,
-      lease: BigInt(lease),
-    };
-  });
+/** A key in a response of v3.py. */
+export const entryOf = ([name, size, preview, modified, lease]) => ({
+  name: pathOfKey(name),
+  size,
+  value: textOf(preview),
+  modifiedIndex: BigInt(modified),
+  lease: BigInt(lease),
+});
+
+/** List names; see `NamesRequest` in v3.py. */
+export async function names(message, signal) {
+  const { names: rows, revision, complete } = await call("ui/names", message, { signal });
+  const entries = rows.map((row) =>
+    row.length > 2 ? entryOf(row) : { name: printable(row[0]), size: row[1] },
+  );
   return { entries, node: {}, complete, index: BigInt(revision) };
 }
 
@@ -218,7 +221,7 @@ export async function names(route, message, signal) {
  * Keys arrive in order, so a large directory can be shown from its first page, which `isPartial`.
  */
 export async function list(path, { allowPartial }) {
-  const listing = await names("names", {
+  const listing = await names({
     prefix: btoa(keyOf(path)),
     limit: allowPartial ? FIRST_PAGE : 0,
   });
@@ -227,7 +230,6 @@ export async function list(path, { allowPartial }) {
 
 export function search(directory, { text, values, limit }, signal) {
   return names(
-    "names",
     { prefix: btoa(keyOf(directory)), text: btoa(keyOf(text)), in_values: values, limit },
     signal,
   );
