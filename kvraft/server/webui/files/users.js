@@ -1,12 +1,13 @@
 // Users and roles, read-only. Each API has its own, and shows them only to the role `root`.
 
 import { getJson } from "./api.js";
-import { badge, card, emptyState, h, hint, strong, table } from "./dom.js";
+import { badge, card, emptyState, h, hint, strong, withCode } from "./dom.js";
+import { filteredTable } from "./filtered.js";
 import * as v3 from "./v3.js";
 
-const MAX_ROWS = 100; // of users and of roles; in v3 each takes a request
+const MAX_ROWS = 100; // of v3 users and of v3 roles: each takes a request
 
-/** `{isEnabled, users: [[name, roles]], roles: [[name, [[access, keys]]]], total}`. */
+/** `{isEnabled, users: [[name, roles]], roles: [[name, [[access, keys]]]], isCut}`. */
 async function readV2() {
   const [{ enabled }, { users }, { roles }] = await Promise.all(
     ["enable", "users", "roles"].map((path) => getJson(`/v2/auth/${path}`)),
@@ -20,7 +21,6 @@ async function readV2() {
     isEnabled: enabled,
     users: (users ?? []).map(({ user, roles }) => [user, (roles ?? []).map(({ role }) => role)]),
     roles: roles.map(({ role, permissions: { kv } }) => [role, permissions(kv)]),
-    total: Math.max(users?.length ?? 0, roles.length),
   };
 }
 
@@ -31,7 +31,7 @@ async function readV3() {
     isEnabled: enabled,
     users: [],
     roles: [],
-    total: Math.max(users.length, roles.length),
+    isCut: Math.max(users.length, roles.length) > MAX_ROWS,
   };
   for (const name of users.slice(0, MAX_ROWS)) {
     found.users.push([name, (await v3.call("auth/user/get", { name })).roles ?? []]);
@@ -57,11 +57,9 @@ function interval(key, end) {
 }
 
 export async function usersCard(space) {
-  const { isEnabled, users, roles, total } = await (space === v3 ? readV3() : readV2());
+  const { isEnabled, users, roles, isCut } = await (space === v3 ? readV3() : readV2());
   const rows = (list, draw) =>
-    list
-      .slice(0, MAX_ROWS)
-      .map(([name, items]) => [strong(name), items.length ? items.map(draw) : hint("none")]);
+    list.map(([name, items]) => [strong(name), items.length ? items.map(draw) : hint("none")]);
   const permission = ([access, keys]) =>
     h(
       "div",
@@ -71,21 +69,36 @@ export async function usersCard(space) {
     );
   const userRows = rows(users, (role) => badge(role, "info"));
   const roleRows = rows(roles, permission);
-  const tables = h(
+  const state = [
+    isEnabled ? null : h("code", null, "kvraftctl auth setup"),
+    isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn"),
+  ];
+  if (!users.length && roles.every(([name]) => name === "root")) {
+    const advice = "Add them with kvraftctl auth setup and auth grant.";
+    return card(`${space.api} API`, state, emptyState("users", "No users", advice));
+  }
+  const rest = (noun, rows) =>
+    isCut &&
+    rows.length === MAX_ROWS &&
+    h(
+      "p",
+      { class: "outline hint" },
+      withCode(`The first ${MAX_ROWS}; \`etcdctl ${noun} list\` has all.`),
+    );
+  return h(
     "div",
-    { class: "halves" },
-    table(["User", "Roles"], userRows),
-    table(["Role", "Permissions"], roleRows),
-  );
-  return card(
-    `${space.api} API`,
-    [
-      total > MAX_ROWS ? `first ${MAX_ROWS} rows` : null,
-      isEnabled ? null : h("code", null, "kvraftctl auth setup"),
-      isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn"),
-    ],
-    users.length || roles.some(([name]) => name !== "root")
-      ? tables
-      : emptyState("users", "No users", "Add them with kvraftctl auth setup and auth grant."),
+    { class: "columns" },
+    card(
+      `${space.api} users`,
+      state,
+      filteredTable(`${space.api} users`, ["User", "Roles"], userRows),
+      rest("user", userRows),
+    ),
+    card(
+      `${space.api} roles`,
+      "",
+      filteredTable(`${space.api} roles`, ["Role", "Permissions"], roleRows),
+      rest("role", roleRows),
+    ),
   );
 }
