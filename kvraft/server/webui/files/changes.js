@@ -142,7 +142,8 @@ export class Changes {
   }
 }
 
-const gapRow = () => h("li", null, badge("gap", "warn"), "Changes were missed here.");
+const gapRow = () =>
+  h("li", null, h("span", { class: "when" }), badge("gap", "warn"), "Changes were missed here.");
 
 function toneOf(isDeletion, prevNode) {
   if (isDeletion) return "bad";
