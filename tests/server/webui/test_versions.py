@@ -17,11 +17,13 @@ def version(page, value):
 
 def test_restore_stays_under_the_pointer_while_the_key_changes(page, cluster):
     client = cluster.client()
-    for value in ("older", "aimed at", "current"):
+    for value in ("aimed at", "skipped", "current"):
         client.set("/a", value)
     page.set_viewport_size({"width": 1000, "height": 800})  # the value is above the list
     go_to(page, "/a")
     page.get_by_text("Earlier values (2)").click()
+    version(page, "skipped").get_by_text("Diff").click()
+    expect(page.locator("ins")).to_have_text("current")
     version(page, "aimed at").get_by_text("Restore").hover()
     client.set("/a", "newer")
     client.set("/a", "many\n" * 9)

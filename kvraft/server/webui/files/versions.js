@@ -22,7 +22,7 @@ export class Versions {
   #replaced = []; // the nodes that were shown before the current one
   #listed = []; // as `{node, isDeletion}`, newest first
   #rowLimit = PAGE_ROWS;
-  #compared = null; // `{node, current, element}`: the open diff, with the whole earlier node
+  #compared = null; // `{index, element}` of the open diff, which stays as it is if the key changes
   #failure = null; // `{index, message}` of the row whose action has failed
 
   /** `history(path)` has the known events. `reload()` reads the key after a write. */
@@ -102,10 +102,10 @@ export class Versions {
 
   #row({ node, isDeletion }, current) {
     const index = node.modifiedIndex;
-    const isOpen = this.#compared?.node.modifiedIndex === index;
+    const isOpen = this.#compared?.index === index;
     const toggleDiff = () =>
       this.#attempt(index, async () => {
-        this.#compared = isOpen ? null : { node: await readWhole(node) };
+        this.#compared = isOpen ? null : { index, element: await this.#diff(node, current) };
       });
     const restore = () => this.#attempt(index, () => this.#restore(node, current));
     const canRestore = canEdit && (this.#space.api === "v3" || isText(node.value ?? ""));
@@ -122,18 +122,18 @@ export class Versions {
           ],
       this.#failure?.index === index &&
         h("p", { class: "bad", role: "alert" }, this.#failure.message),
-      isOpen && this.#diff(current),
+      isOpen && this.#compared.element.cloneNode(true),
     );
   }
 
-  /** A countdown redraws the list each second, so the comparison is kept until the key changes. */
-  #diff(current) {
-    if (!current) return h("p", { class: "diff hint" }, "There is no current value to compare.");
-    if (this.#compared.current !== current.modifiedIndex) {
-      this.#compared.current = current.modifiedIndex;
-      this.#compared.element = diff(this.#compared.node, current);
-    }
-    return this.#compared.element.cloneNode(true);
+  async #diff(node, current) {
+    if (!current) return h("p", { class: "hint" }, "There is no current value to compare.");
+    const title = h(
+      "small",
+      null,
+      `Changes up to ${this.#space.indexName} ${current.modifiedIndex}`,
+    );
+    return h("div", null, title, diff(await readWhole(node), current));
   }
 
   /** Run an action, and show its error in the row with this index. */
