@@ -320,7 +320,7 @@ async def _locks(_: EmptyRequest, call: Call) -> list[bytes]:
 async def _revisions(request: RevisionsRequest, call: Call) -> list[bytes]:
     """List `[revision at which to read it, is a deletion]` for a key's versions, newest first."""
     store, listing = call.backend.store, _Listing(MAX_REVISIONS)
-    store.rights(call.caller).require_range(READ, request.key)
+    store.rights(call.caller).require_range(READ, request.key or b"\0")
     keyspace = store.keyspace
     versions = keyspace.index.versions(request.key) or []
     records = versions if isinstance(versions, list) else [versions]

@@ -221,3 +221,5 @@ def test_the_view_says_that_it_leaves_locks_out(page, cluster):
         expect(page.get_by_text(f"Only 2,000 are listed for {place}.")).to_be_visible()
         page.get_by_label(f"Filter {api} locks").fill(name)
         expect(cells(page, name).first).to_be_visible()
+        page.get_by_label(f"Filter {api} locks").fill("")
+        assert page.get_by_text(name, exact=True).count() == 0

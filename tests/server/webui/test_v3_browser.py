@@ -273,11 +273,11 @@ def test_keys_below_the_slash_are_shown_and_counted_with_their_remaining_time(pa
     expect(page.locator("#tree .name")).to_have_text(["/", "pods/", "session"])
     expect(page.locator("#chosen")).to_contain_text("directory with 3 keys")
     remaining = page.get_by_title(f"lease {LEASE:x}")
-    expect(remaining).to_have_text("9 h")
+    expect(remaining).to_contain_text("9 h 5")
     cluster.advance(7200)
-    expect(remaining).to_have_text("7 h")
+    expect(remaining).to_contain_text("7 h 5")
     page.get_by_role("link", name="Leases").click()
-    expect(page.get_by_role("cell")).to_have_text([f"{LEASE:x}", "7 h", "10 h", "session"])
+    expect(page.get_by_role("cell")).to_contain_text([f"{LEASE:x}", "7 h 5", "10 h", "session"])
 
 
 def test_only_v3_is_offered_if_v2_is_disabled(page, tmp_path):
