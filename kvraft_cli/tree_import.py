@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import json
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.client.client import Client
@@ -59,16 +59,17 @@ class TreeImport:
         self._client = client
         self._roots = roots
         self._wanted: Tree = {}
+        self._expired: Collection[str] = ()
         # What the server holds under the wanted keys: values, and None for directories.
         self._existing: dict[str, str | None] = {}
         # The keys with the right value that expire on only one side.
         self._other_ttls: set[str] = set()
         self._extra: Tree = {}  # what --delete removes
 
-    async def run(self, wanted: Tree, expired: int = 0) -> int:
-        """Import the keys, and return the exit code. `expired` is only reported."""
+    async def run(self, wanted: Tree, expired: Collection[str] = ()) -> int:
+        """Import the keys, and return the exit code. `expired` keys are left as they are."""
         settings = self._settings
-        self._wanted = wanted
+        self._wanted, self._expired = wanted, expired
         if settings.delete and not any(self._is_listed(k) for k in wanted if not wanted[k].is_dir):
             raise CommandFailed(
                 f"--delete: the file has no values for {self._roots[0]}, so nothing was changed; "
@@ -79,21 +80,21 @@ class TreeImport:
         self._check_conflicts(conflicts)
         if self._other_ttls and settings.overwrite and not settings.quiet:
             self._say(
-                f"not imported: the different TTL of {plural(len(self._other_ttls), 'key')} with "
-                f"the right value (first: {min(self._other_ttls)}); use `kvraftctl update` or "
-                "`updatedir`"
+                f"warning: the TTL of {plural(len(self._other_ttls), 'key')} differs from the "
+                f"file, and stays (first: {min(self._other_ttls)}); change it with "
+                "`kvraftctl update` or `updatedir`"
             )
         blocked = await self._drop_blocked_keys()
+        code = EXIT_DIFFERENT if blocked and not settings.if_absent else 0
         if settings.dry_run:
             self._show_plan()
-            return 0
-        if (importer := await self._write(conflicts)) is None:
+            return code
+        if (importer := await self._write()) is None:
             return EXIT_DIFFERENT
         unchanged = len(self._existing) - len(conflicts)
         kept = blocked + (len(conflicts) if settings.if_absent else 0)
         await self._read_server()
-        code = self._report(importer, unchanged, kept, expired)
-        return EXIT_DIFFERENT if blocked and not settings.if_absent else code
+        return self._report(importer, unchanged, kept) or code
 
     def _say(self, text: str) -> None:
         print_line(self._context.stderr, text)
@@ -110,8 +111,9 @@ class TreeImport:
             )
         if self._extra:
             # A file need not list the directories of its keys.
-            for kept in (self._roots[0], *(p for key in self._wanted for p in parents_of(key))):
-                self._extra.pop(kept, None)
+            for key in (*self._wanted, *self._expired):
+                for kept in (key, *parents_of(key)):
+                    self._extra.pop(kept, None)
 
     def _take(self, entries: Iterable[tuple[str, Entry]]) -> None:
         for key, entry in entries:
@@ -121,8 +123,15 @@ class TreeImport:
                 self._existing[key] = imported.value if is_equal else entry.value
                 if is_equal and (entry.expires_at is None) != (imported.expires_at is None):
                     self._other_ttls.add(key)
-            elif self._settings.delete and self._is_listed(key):
+            elif key == self._roots[0]:
+                if entry.expires_at is not None:
+                    self._other_ttls.add(key)
+            elif self._settings.delete and self._is_listed(key) and not self._is_skipped(key):
                 self._extra[key] = entry
+
+    def _is_skipped(self, key: str) -> bool:
+        """Whether the key is in a directory that stays, although the file has a value there."""
+        return any(not self._wanted.get(p, Entry(None)).is_dir for p in parents_of(key))
 
     def _check_conflicts(self, conflicts: Sequence[str]) -> None:
         """Raise CommandFailed if wanted keys have other values that may not be replaced."""
@@ -135,9 +144,9 @@ class TreeImport:
                 "--if-absent (nothing was written)"
             )
         for key in conflicts:
-            if self._existing[key] is None and not (self._settings.delete and self._is_listed(key)):
+            if self._existing[key] is None:
                 raise CommandFailed(
-                    f"{key} is a directory on the server but not in the file; pass --delete, or "
+                    f"{key} is a directory on the server, but a value in the file; "
                     f"remove it first: kvraftctl rm --recursive {key}"
                 )
 
@@ -174,34 +183,24 @@ class TreeImport:
         deleted = f", and {len(self._extra)} deleted" if self._settings.delete else ""
         write(f"dry run: {plural(count, 'key')} would be written{deleted}\n")
 
-    async def _write(self, conflicts: Sequence[str]) -> Importer | None:
+    async def _write(self) -> Importer | None:
         """Write and delete the keys; None if that has failed, and was reported."""
-        context, settings, later = self._context, self._settings, self._extra
+        context, settings, extra = self._context, self._settings, self._extra
         count = sum(1 for _ in self._missing_keys())
-        # A directory must go before a file can take its name.
-        first = {
-            k: Entry(None) for k in conflicts if settings.overwrite and self._existing[k] is None
-        }
-        if first:
-            first |= {key: later[key] for key in later if any(p in first for p in parents_of(key))}
-            later = {key: later[key] for key in later if key not in first}
         async with open_bulk_writer(self._client, global_login(context)) as bulk_writer:
             importer = Importer(self._client, bulk_writer, time.monotonic)
             try:
                 with contextlib.closing(Progress(context, settings.quiet)) as progress:
-
-                    async def delete(keys: Tree) -> None:
-                        await importer.delete(
-                            keys, settings.concurrency, lambda n: progress("deleting", n, len(keys))
-                        )
-
-                    await delete(first)
                     await importer.run(
                         self._missing_keys(),
                         settings.concurrency,
                         lambda done: progress("importing", done, count),
                     )
-                    await delete(later)
+                    await importer.delete(
+                        extra,
+                        settings.concurrency,
+                        lambda done: progress("deleting", done, len(extra)),
+                    )
             except asyncio.CancelledError:
                 self._report_interruption(importer, count)
                 raise
@@ -220,7 +219,7 @@ class TreeImport:
             "run the same command again to resume"
         )
 
-    def _report(self, importer: Importer, unchanged: int, kept: int, expired: int) -> int:
+    def _report(self, importer: Importer, unchanged: int, kept: int) -> int:
         """Compare the server's keys with the file once more, and print the result."""
         now, skipped = time.monotonic(), set(importer.skipped)
         lost = [
@@ -235,7 +234,7 @@ class TreeImport:
             (importer.deleted, "deleted"),
             (unchanged + importer.existing, "already present"),
             (kept, "skipped"),
-            (expired, "expired since the export"),
+            (len(self._expired), "expired since the export"),
             (len(importer.skipped) + len(left), "changed by another client"),
             (len(lost), "not found afterwards"),
         ):

@@ -70,17 +70,18 @@ def _read_json(text: str) -> _Value:
     return document
 
 
-def _unique(pairs: Iterable[tuple[str, _Value]]) -> dict[str, _Value]:
+def _unique(pairs: Iterable[tuple[str, _Value]], line: int = 0) -> dict[str, _Value]:
     found: dict[str, _Value] = {}
     for name, value in pairs:
         if name in found:
-            raise BadSettings(f"the name {quote(name)} occurs twice in one map")
+            where = f"the map of line {line}" if line else "one map"
+            raise BadSettings(f"the name {quote(name)} occurs twice in {where}")
         found[name] = value
     return found
 
 
 def _read_yaml(text: str) -> _Value:
-    document = reader.read(text, MAX_VALUES)
+    document = reader.read(text, MAX_VALUES, ignores_tags=False)
     if document.next_line:
         raise BadSettings(f"line {document.next_line}: a second document begins; use one per file")
     return _from_yaml(document.root)
@@ -94,7 +95,7 @@ def _from_yaml(node: reader.Node) -> _Value:
     # Names from earlier lines have come through `<<`, and the map's own names override them.
     merged = {key.text: _from_yaml(value) for key, value in node.items if key.line < node.line}
     own = ((key.text, _from_yaml(value)) for key, value in node.items if key.line >= node.line)
-    return merged | _unique(own)
+    return merged | _unique(own, node.line)
 
 
 def _json_layout(entries: dict[str, _Value], directory: str) -> Iterator[tuple[str, str]]:
@@ -138,8 +139,8 @@ def _key_of(directory: str, *names: str) -> str:
         # Listings and watches omit a key that begins with `_`, so no reader would get it.
         if "/" in name or name[:1] in ("", "_") or name in (".", ".."):
             raise BadSettings(
-                f"invalid name {quote(name)} in {directory or '/'}: "
-                "it must not be empty, contain `/`, or begin with `_`"
+                f"invalid name {quote('/'.join(names))} in {directory or '/'}: the component of a "
+                "key must not be empty, `.` or `..`, contain `/`, or begin with `_`"
             )
     return "/".join((directory, *names))
 
@@ -149,11 +150,11 @@ def _tree_of(files: list[tuple[str, str]], root: str) -> Tree:
     for key, value in files:
         _validate(key, value)
         if key in tree:
-            raise BadSettings(f"{key} occurs twice")
+            raise BadSettings(f"two entries need the key {key}")
         tree[key] = Entry(value)
         for parent in parents_of(key):
             if len(parent) > len(root) and not tree.setdefault(parent, Entry(None)).is_dir:
-                raise BadSettings(f"{parent} occurs twice")
+                raise BadSettings(f"two entries need the key {parent}")
     return {key: tree[key] for key in sorted(tree, key=sort_key)}
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from tests.cli.conftest import interrupt
 
 
@@ -26,25 +27,23 @@ def test_error_in_the_last_line_writes_nothing(target):
 
 
 def test_delete_is_previewed_and_spares_hidden_keys_and_neighbors(target):
-    for key in ("/s/a", "/s/old", "/s/dir/x", "/s/dir/_hidden", "/s/to-file/x", "/s/to-dir", "/s2"):
+    for key in ("/s/a", "/s/old", "/s/dir/x", "/s/dir/_hidden", "/s/to-dir", "/s2"):
         target.client.set(key, "0")
-    before, text = target.keys(), f"a: {'1' * 50}x\nto-file: 1\nto-dir: {{x: 1}}"
-    assert "/s/to-file is a directory" in load(target, text).err
+    before, text = target.keys(), f"a: {'1' * 50}x\nto-dir: {{x: 1}}"
+    assert "/s/dir is a directory" in load(target, "dir: 1", "--delete").err
     assert load(target, text, "--delete", "--dry-run").out.splitlines() == [
         f'replace /s/a "0" -> "{"1" * 50}x"',
         'replace /s/to-dir "0" -> directory',
         'create /s/to-dir/x "1"',
-        'replace /s/to-file directory -> "1"',
         "delete /s/dir directory",
         'delete /s/dir/x "0"',
         'delete /s/old "0"',
-        'delete /s/to-file/x "0"',
-        "dry run: 4 keys would be written, and 4 deleted",
+        "dry run: 3 keys would be written, and 3 deleted",
     ]
     assert target.keys() == before
     assert load(target, text, "--delete").code == 0
     files = {key for key, value in target.keys().items() if value is not None}
-    assert files == {"/s/a", "/s/to-dir/x", "/s/to-file", "/s2"}
+    assert files == {"/s/a", "/s/to-dir/x", "/s2"}
     assert target.client.get("/s/dir/_hidden").value == "0"
 
 
@@ -59,7 +58,7 @@ def test_empty_file_deletes_nothing(target, text):
 
 def test_file_at_the_key_itself_is_kept(target):
     target.client.set("/s", "0")
-    assert load(target, "a: 1", "--delete").code == 1
+    assert load(target, "a: 1", "--dry-run").code == load(target, "a: 1", "--delete").code == 1
     assert target.keys() == {"/s": "0"}
 
 
@@ -86,3 +85,22 @@ def test_import_json_promotes_a_deletion_within_its_key(target):
         "/production/a": "/staging/a",
         "/other": "/other",
     }
+
+
+def test_empty_key_is_not_the_root(target):
+    ran = target.ctl("load", "--layout", "tree", "--delete", "-", "", typed=b"a: 1")
+    assert (ran.code, "the key is empty" in ran.err, target.keys()) == (2, True, {})
+
+
+def test_expiring_directory_gets_a_warning(target):
+    target.client.make_dir("/s", ttl=600)
+    assert "warning: the TTL of 1 key differs" in load(target, "a: 1").err
+
+
+def test_delete_spares_what_the_import_skips(target):
+    records = [KeyRecord("/s/a", "1"), KeyRecord("/s/expired", "1", 1, "2020-01-01T00:00:00Z")]
+    export = b"".join(encode(ExportHeader("/s", (), 1, 1.0, "", ""), records))
+    for key in ("/s/a/sub", "/s/expired", "/s/other"):
+        target.client.set(key, "0")
+    assert target.ctl("import-json", "--if-absent", "--delete", "-", typed=export).code == 0
+    assert set(target.keys()) == {"/s", "/s/a", "/s/a/sub", "/s/expired"}
