@@ -14,7 +14,7 @@ import heapq
 import json
 from typing import Final, NamedTuple
 
-from kvraft.client.errors import KeyNotFound
+from kvraft.client.errors import KeyNotFound, NotADirectory
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import Tree, parent_of
@@ -139,6 +139,9 @@ class Backlog:
 
     def _apply(self, change: WatchEvent | Resync) -> None:
         keys = self._tree.take(change)
+        for directory in (self._tree.root, self.jobs):
+            if directory in self._tree.files:
+                raise NotADirectory(104, "Not a directory", directory, change.index)
         if isinstance(change, Resync):
             # A claim may have come and gone unseen, so every job is offered again.
             self._free.clear()

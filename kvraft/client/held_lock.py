@@ -79,6 +79,8 @@ class LockBase:
     """
 
     _noun = "lock"  # what messages call this object
+    # How long a cancelled caller waits for the release; None if the release is short anyway.
+    _release_grace_s: float | None = None
 
     def __init__(self, operations: KeyOperations, contender: Contender, directory: str) -> None:
         self.directory = directory
@@ -221,7 +223,7 @@ class LockBase:
 
     async def _release_contender(self) -> None:
         try:
-            await finish(self._contender.release())
+            await finish(self._contender.release(), self._release_grace_s)
         finally:
             self._local_lock.release()
             self._unregister_if_idle()

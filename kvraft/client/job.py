@@ -34,7 +34,7 @@ from kvraft.client.held_lock import LockBase
 from kvraft.client.lease import Lease
 from kvraft.client.lock import holder_value
 from kvraft.client.model import KeyNode
-from kvraft.client.operations import rewrite
+from kvraft.client.operations import back_off, rewrite
 from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, finish
 from kvraft.client.value_codec import V, describe_exception
 
@@ -42,6 +42,9 @@ if TYPE_CHECKING:
     from kvraft.client.work_queue import Queue
 
 WORKER_LOST: Final = "the worker died, or lost the job"
+# All free workers want the same job, and each loser costs a write. So a worker that has lost more
+# than this many races in a row pauses before the next.
+FREE_RACES: Final = 2
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +57,8 @@ class Job(LockBase, Generic[V]):
     is not raised either.
     """
 
-    _noun = "job in"
+    _noun = "next job in"
+    _release_grace_s = RELEASE_TIMEOUT_S
 
     def __init__(self, queue: Queue[V], timeout_s: float | None) -> None:
         self._queue = queue
@@ -101,7 +105,11 @@ class Job(LockBase, Generic[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool:
-        is_handled = self._report(error)
+        task = asyncio.current_task()
+        assert task is not None
+        # The block may have awaited something else that was cancelled.
+        is_cancelled = task.cancelling() > self._cancel_count_at_entry
+        is_handled = self._report(error, kind is asyncio.CancelledError and not is_cancelled)
         try:
             await super().__aexit__(kind, error, trace)
         except LockLost:
@@ -113,21 +121,26 @@ class Job(LockBase, Generic[V]):
         self._attempt = self._taker.refresher
         self._taken.outcome = WORKER_LOST
 
-    def _report(self, error: BaseException | None) -> bool:
+    def _loss_message(self) -> str:
+        reason = "the client was closed" if self._key_owners.closed else self._taken.reason
+        return f"the job {self.key} is not held" + (f": {reason}" if reason else "")
+
+    def _report(self, error: BaseException | None, is_failure: bool = False) -> bool:
         """Decide the outcome for the release; return whether the block's error is handled."""
-        attempt = self._taken
-        failure = error if isinstance(error, Exception) else None
+        failure = error if is_failure or isinstance(error, Exception) else None
+        attempts = self._queue.attempts
         if not self.held:
             # A handler may return early when it sees the loss, so its success proves nothing.
-            why = self._loss_message()
-            log.warning("lost the job %s: %s", self.key, why, exc_info=failure)
+            log.warning("%s", self._loss_message(), exc_info=failure)
         elif error is None:
-            attempt.outcome = ""
+            self._taken.outcome = ""
         else:
-            attempt.outcome = describe_exception(error)
-            if failure is not None:
-                text = "the job %s failed in attempt %d of %d"
-                log.error(text, self.key, self.attempt, self._queue.attempts, exc_info=failure)
+            self._taken.outcome = describe_exception(error)
+            if self.attempt >= attempts:
+                log.error("the job %s has failed, and is set aside", self.key, exc_info=error)
+            elif failure is not None:
+                text = "the job %s has failed in attempt %d of %d"
+                log.error(text, self.key, self.attempt, attempts, exc_info=failure)
         return failure is not None
 
 
@@ -140,8 +153,12 @@ class _Taker:
         self._backlog = backlog
 
     async def acquire(self, *, wait: bool = True) -> bool:
+        races = 0
         while True:
             await self.release()
+            if races > FREE_RACES:
+                await back_off(races - FREE_RACES)
+            races += 1
             if (oldest := await self._backlog.pop(wait=wait)) is None:
                 return False
             attempt = self.refresher = _Attempt(self._queue, *oldest)
@@ -213,25 +230,38 @@ class _Attempt:
         return result.node.modified_index
 
     async def end(self) -> None:
-        """Try for up to `RELEASE_TIMEOUT_S` to store the outcome; failing that, the job returns."""
+        """Store the outcome; failing that, the job returns when its claim expires."""
         if not self._may_hold_claim:
             return
+        now_s = asyncio.get_running_loop().time
+        # Only a success is worth a long wait, because it would otherwise be repeated.
+        until_s = now_s() + (self.remaining_s() if self.outcome == "" else 0)
         if self._lease.keys:
             self._lease.detach(self._claim)
-        try:
-            async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
-                while True:
-                    with contextlib.suppress(DidNotHappen, OutcomeUnknown, ReadFailed):
-                        await self._store_outcome()
-                        break
-                    await asyncio.sleep(RETRY_PAUSE_S)
-        except (ClientError, TimeoutError) as error:
-            why = str(error) or "no response in time"
-            log.warning("cannot release the job %s; it may return after its TTL: %s", self.key, why)
+        while True:
+            try:
+                await self._store_with_retries()
+                break
+            except (ClientError, TimeoutError) as error:
+                if (
+                    isinstance(error, ClientError)
+                    or now_s() >= until_s
+                    or self._queue._key_owners.closed
+                ):
+                    why = str(error) or "no response in time"
+                    log.warning("cannot release the job %s, so it may return: %s", self.key, why)
+                    break
         self._may_hold_claim = False
         if self.outcome is None:
             # If the claim was never created, no event offers the job again.
             self._queue._backlog.offer(self.key)
+
+    async def _store_with_retries(self) -> None:
+        async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
+            while True:
+                with contextlib.suppress(DidNotHappen, OutcomeUnknown, ReadFailed):
+                    return await self._store_outcome()
+                await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _store_outcome(self) -> None:
         """Each write is conditional on this attempt, so it is harmless to repeat."""

@@ -16,6 +16,7 @@ from typing import Any, Final, Self, cast
 from weakref import WeakSet
 
 from kvraft.client.errors import (
+    EtcdError,
     KeyExists,
     KeyNotFound,
     MappingTimeout,
@@ -249,7 +250,9 @@ class SharedMapping(Mapping[str, V]):
         stopped = task is None or (task.done() and task is self._watch_task)
         if (forked := fork_error_text(self._pid)) or stopped:
             cause = task.exception() if task and task.done() and not task.cancelled() else None
-            why = forked or cause or "it is not open, or its client is closed; use `async with`"
+            why = forked or "it is not open, or its client is closed; use `async with`"
+            if cause and not forked:
+                why = f"{cause}; open it again"
             text = f"cannot use the mapping {self._tree.root}: {why}"
             raise RuntimeError(text) from cause
         return self._texts
@@ -306,8 +309,8 @@ class SharedMapping(Mapping[str, V]):
     def _on_watch_end(self, task: asyncio.Task[None]) -> None:
         self._wake()
         # The next read reports the watch's error, such as a stopped node. asyncio need not log it.
-        if not task.cancelled():
-            task.exception()
+        if not task.cancelled() and isinstance(error := task.exception(), EtcdError):
+            log.error("the mapping %s has ended: %s", self._tree.root, error)
 
     def _wake(self) -> None:
         """End the waits that have begun; each checks its own condition."""

@@ -140,7 +140,7 @@ async def rewrite(
     last: CompareFailed | KeyExists | KeyNotFound | None = None
     for conflicts in range(REWRITE_TRIES):
         if conflicts:
-            await _back_off(conflicts)
+            await back_off(conflicts)
         try:
             node = (await operations.get(key, quorum=True)).node
         except KeyNotFound:
@@ -160,7 +160,8 @@ async def rewrite(
     raise last
 
 
-async def _back_off(conflicts: int) -> None:
+async def back_off(conflicts: int) -> None:
+    """Pause for a random time that grows with the conflicts, to spread out competing writers."""
     loop = asyncio.get_running_loop()
     if loop not in _JITTER:
         # Seeding with the loop's clock keeps simulations in virtual time reproducible.

@@ -330,7 +330,7 @@ class SyncMapping(MutableMapping[str, V]):
 
     def clear(self) -> None:
         """Delete the items that exist now, one by one; items added meanwhile remain."""
-        for name in self:
+        for name in {*self, *self.invalid}:
             with contextlib.suppress(KeyError):  # another client has deleted it
                 del self[name]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -51,5 +52,5 @@ JSON: Final[Codec[Any]] = Codec(json.loads, partial(json.dumps, allow_nan=False)
 
 def describe_exception(error: BaseException) -> str:
     """Return the type and the text of an application's exception, cut to `MAX_ERROR_CHARS`."""
-    text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    text = "".join(traceback.format_exception_only(error)).strip()
     return text if len(text) <= MAX_ERROR_CHARS else f"{text[:MAX_ERROR_CHARS]}..."

@@ -181,6 +181,8 @@ def test_blocking_mapping_waits_for_a_change(url: str, root: str) -> None:
         client.set(f"{root}/good", "7")
         assert next(changes) == {"good"}
         assert (dict(numbers), list(numbers.invalid)) == ({"good": 7}, ["bad"])
+        numbers.clear()
+        assert not client.get(root, quorum=True).node.nodes
 
 
 @VIRTUAL

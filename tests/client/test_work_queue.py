@@ -233,3 +233,41 @@ async def test_closing_the_client_ends_its_workers_and_watch(url, root):
     with pytest.raises(RuntimeError, match="closed"):
         await task
     await asyncio.wait([client._backlogs[root]._watch_task])
+
+
+@VIRTUAL
+async def test_cancellation_of_something_else_fails_only_the_job():
+    queue = FakeKeys().queue("q", attempts=1)
+    await queue.put("x")
+    async with queue.take():
+        (other := asyncio.Future()).cancel()
+        await other
+    assert ["CancelledError" in job.error for job in await queue.failed()] == [True]
+
+
+@VIRTUAL
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_finished_job_is_deleted_after_an_outage_unless_the_worker_stops(is_cancelled):
+    keys = FakeKeys()
+    await keys.queue("q").put("x")
+
+    async def work():
+        async with keys.queue("q").take():
+            keys.down = True
+
+    task = asyncio.create_task(work())
+    await asyncio.sleep(10)
+    if is_cancelled:
+        task.cancel()
+    await asyncio.sleep(4)
+    assert task.cancelled() == is_cancelled
+    keys.down = False
+    await asyncio.wait([task])
+    assert len(keys.keys("/q/jobs")) == is_cancelled
+
+
+def test_queue_at_a_file_is_rejected(url, root):
+    with kvraft.SyncClient(url) as client:
+        client.set(root, "a file")
+        with pytest.raises(kvraft.NotADirectory), client.queue(root).take():
+            pass
