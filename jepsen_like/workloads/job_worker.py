@@ -8,6 +8,7 @@ Lines are `WORD JOB SECONDS`, with the time of the run's beginning on the system
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import signal
 import sys
@@ -25,6 +26,15 @@ BEGAN: Final = "began"
 WORK_S: Final = 0.5  # the longest handler
 
 
+class HandlerFailed(Exception):
+    """The failure of a job that always fails."""
+
+
+def is_unexpected(record: logging.LogRecord) -> bool:
+    """A traceback in a log fails the stage, so the expected ones are dropped."""
+    return not (record.exc_info and record.exc_info[0] is HandlerFailed)
+
+
 def begin(job: str) -> float:
     began_s = time.monotonic()
     print(BEGAN, job, began_s, flush=True)
@@ -35,7 +45,7 @@ def end(job: str, began_s: float) -> None:
     """Every tenth job always fails."""
     print(RAISED if job.endswith("0") else DONE, job, began_s, flush=True)
     if job.endswith("0"):
-        raise ValueError("the handler fails")
+        raise HandlerFailed
 
 
 async def work(urls: list[str]) -> None:
@@ -62,6 +72,7 @@ def work_sync(urls: list[str]) -> None:
 def main() -> None:
     """Work until SIGTERM, which releases the current job."""
     kind, *urls = sys.argv[1:]
+    logging.getLogger("kvraft.client.job").addFilter(is_unexpected)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
         if kind == "sync":
