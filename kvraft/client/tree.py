@@ -30,6 +30,9 @@ class Tree:
         self.root = stored_key(root)
         self.index = 0
         self._files: dict[str, KeyNode] = {}
+        # The keys in each directory, so that its removal does not scan the whole copy. It is built
+        # for the first removal, because many copies never see one.
+        self._children: dict[str, set[str]] | None = None
         self.files: Mapping[str, KeyNode] = MappingProxyType(self._files)
         """A live, read-only view of the files, by key."""
 
@@ -44,9 +47,11 @@ class Tree:
         gone = self._removed_by(change)
         for key in gone:
             del self._files[key]
+            self._unlink(key)
         if node.value is None or not is_within(node.key, self.root):
             return gone
         self._files[node.key] = node
+        self._link(node.key)
         return [node.key]
 
     def _removed_by(self, event: WatchEvent) -> list[str]:
@@ -56,11 +61,37 @@ class Tree:
             return [key] if event.node.value is None else []
         if event.action not in REMOVING:
             return []
-        return sorted(each for each in self._files if is_within(each, key))
+        if self._children is None:
+            self._children = {}
+            for each in self._files:
+                self._link(each)
+        below = [key]
+        for each in below:
+            below.extend(self._children.get(each, ()))
+        return sorted(each for each in below if each in self._files)
+
+    def _link(self, key: str) -> None:
+        while self._children is not None and key != "/":
+            siblings = self._children.setdefault(parent := parent_of(key), set())
+            if key in siblings:
+                return
+            siblings.add(key)
+            key = parent
+
+    def _unlink(self, key: str) -> None:
+        """Forget a file, and the directories that it leaves empty."""
+        children = self._children
+        while children and key not in children and key not in self._files and key != "/":
+            siblings = children[parent := parent_of(key)]
+            siblings.remove(key)
+            if not siblings:
+                del children[parent]
+            key = parent
 
     def _replace(self, root: KeyNode | None) -> list[str]:
         found = {node.key: node for node in root.walk() if not node.dir} if root else {}
         before = self._files.copy()
+        self._children = None
         self._files.clear()
         self._files.update(found)
         return sorted(

@@ -90,3 +90,19 @@ async def test_tree_matches_the_store_under_random_changes(seed: int) -> None:
                 found = await node.get("/t", recursive=True)
                 there = {one.key: one.value for one in found.node.walk() if not one.dir}
                 assert {key: one.value for key, one in tree.files.items()} == there
+
+
+def test_removal_of_a_directory_visits_only_its_keys(monkeypatch):
+    def change(action, key, value=None):
+        return tree.take(WatchEvent(action, KeyNode(key, value), None, tree.index + 1))
+
+    tree, visited = Tree("/"), []
+    for number in range(100):
+        change("set", f"/units/{number}/state/a", "1")
+    change("delete", "/units/0")
+    monkeypatch.setattr("kvraft.client.tree.parent_of", lambda k: visited.append(k) or parent_of(k))
+    monkeypatch.setattr("kvraft.client.tree.is_within", lambda k, _: visited.append(k))
+    assert change("delete", "/units/1") == ["/units/1/state/a"]
+    assert all(key.startswith("/units/1") for key in visited)
+    assert len(change("delete", "/units")) == 98
+    assert tree._children == {}
