@@ -8,6 +8,7 @@ from jepsen_like.cluster.members import call, wait_until
 from kvraft import __version__
 from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.core.replica.replica import Replica
+from kvraft.server.feed.tree import MAX_REPORTED_OBSERVERS, Tree, own_entry
 from kvraft.server.monitoring.metrics import Metrics
 from kvraft.server.runtime.member import Member
 from kvraft.server.webui import cluster as status
@@ -141,3 +142,13 @@ def test_ui_routes_return_404_if_the_ui_is_off() -> None:
     with Cluster(1, ui="off", enable_v3=True) as cluster:
         assert call(cluster.urls[0], "GET", "/ui/cluster").status == 404
         assert call(cluster.urls[0], "POST", "/v3readonly/ui/names", document={}).status == 404
+
+
+@pytest.mark.parametrize("name", ["rack-1", "\0" * 128], ids=["short", "long"])
+def test_a_report_lists_all_observers_that_fit(monkeypatch, name) -> None:
+    tree = Tree([own_entry(name, ["http://" + name[:99]], 0, 0)] * MAX_REPORTED_OBSERVERS, 0)
+    monkeypatch.setattr(Member, "observer_stats", lambda *_, **__: tree.document())
+    with PatchableCluster() as cluster:
+        report = wait_until("m2 reports", lambda: reports(cluster.url("m1"))["m2"])
+    assert len(report["observers"]) + report["moreObservers"] == MAX_REPORTED_OBSERVERS
+    assert (report["moreObservers"] == 0) is (name == "rack-1")
