@@ -74,9 +74,10 @@ def fill_v2(cluster: Cluster) -> None:
         machine, address = f"{0x2545F491 * number:08x}" * 4, f"192.168.0.{10 + number}"
         about = {"PublicIP": address, "Metadata": {"role": "worker"}}
         client.set(f"{FLEET}/machines/{machine}/object", json.dumps(about))
+        client.set(f"{FLEET}/job/{unit}.service/object", "{}")
         client.set(f"{FLEET}/job/{unit}.service/target-state", "launched")
         states = ("failed", "failed") if unit == "backup" else ("active", "running")
-        state = dict(zip(("activeState", "subState"), states, strict=True))
+        state = {"activeState": states[0], "subState": states[1], "machineState": {"ID": machine}}
         client.set(f"{FLEET}/states/{unit}.service/{machine}", json.dumps(state))
         lease = {"PublicIP": address, "BackendType": "vxlan"}
         client.set(f"/coreos.com/network/subnets/10.1.{number}.0-24", json.dumps(lease))

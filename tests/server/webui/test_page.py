@@ -237,7 +237,7 @@ def test_directory_is_deleted_recursively(page, cluster):
     client.set("/ab", "stays")
     open_key(page, "a/")
     choose_action(page, "Delete")
-    expect(page.get_by_role("dialog")).to_contain_text("Delete /a with 3 keys in it?")
+    expect(page.get_by_role("dialog")).to_contain_text("Delete /a with 2 keys in it?")
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
     expect(row(page, "a/")).to_have_count(0)
     expect(row(page, "ab")).to_be_visible()
@@ -460,8 +460,14 @@ def test_observers_are_nested_under_their_sources(page):
         return {"level": level, "name": name, "behind": behind, **about}
 
     tree = [observer(1, "a"), observer(2, "b", 1200), observer(3, "c"), observer(2, "d")]
-    document = {"observers": [*tree, observer(1, HOSTILE)], "more": 7}
-    page.route("**/v2/stats/observers", lambda route: route.fulfill(json=document))
+    document = {"observers": [*tree, observer(1, HOSTILE)], "moreObservers": 7}
+
+    def add_observers(route):
+        status = route.fetch().json()
+        status["members"][0]["report"].update(document)
+        route.fulfill(json=status)
+
+    page.route("**/ui/cluster", add_observers)
     reload(page)
     page.set_viewport_size({"width": 390, "height": 700})
     page.get_by_role("button", name="Observers 12").press("Enter")
@@ -478,6 +484,7 @@ def test_observers_are_nested_under_their_sources(page):
     expect(region).to_contain_text("and 7 more")
     document["observers"][0]["behind"] = 5  # the UI polls this document
     expect(region).to_contain_text("a 5 changes behind")
+    page.unroute_all(behavior="wait")
 
 
 def test_machines_units_and_subnets_are_shown_as_tables(page, cluster):
@@ -488,19 +495,21 @@ def test_machines_units_and_subnets_are_shown_as_tables(page, cluster):
     client.set(f"{fleet}/machines/{machine}/object", json.dumps(about))
     client.set(f"{fleet}/job/web.service/target-state", "launched")
     client.set(f"{fleet}/job/{HOSTILE}.service/target-state", "inactive")
-    state = {"activeState": "active", "subState": "running"}
+    for name in ("web", HOSTILE):
+        client.set(f"{fleet}/job/{name}.service/object", "{}")
+    state = {"activeState": "active", "subState": "running", "machineState": {"ID": machine}}
     client.set(f"{fleet}/states/web.service/{machine}", json.dumps(state))
     client.set("/coreos.com/network/subnets/10.1.2.0-24", '{"PublicIP": "192.168.0.10"}')
     reload(page)
     cells = page.get_by_role("cell")
     page.get_by_role("button", name="Machines 1").click()
-    expect(cells).to_have_text(["0682a8f2", "192.168.0.10", "role=worker"])
+    expect(cells).to_have_text([machine, "192.168.0.10", "role=worker"])
     expect(page.get_by_role("button", name="Observers")).to_have_count(0)  # there are none
     page.get_by_role("button", name="Subnets 1").click()
     expect(cells).to_have_text(["10.1.2.0/24", "192.168.0.10", ""])
     page.get_by_role("button", name="Units 2").click()
-    running = ["web.service", "launched", "active, running", "0682a8f2 192.168.0.10"]
-    expect(cells).to_have_text([f"{HOSTILE}.service", "inactive", "unscheduled", "", *running])
+    running = ["web.service", "launched", "active, running", "0682a8f2.../192.168.0.10"]
+    expect(cells).to_have_text([f"{HOSTILE}.service", "inactive", "not reported", "", *running])
     state["subState"] = "exited"
     client.set(f"{fleet}/states/web.service/{machine}", json.dumps(state))
     expect(page.get_by_role("cell", name="active, exited")).to_be_visible()

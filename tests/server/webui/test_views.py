@@ -68,7 +68,7 @@ def test_overview_counts_the_keys_of_both_apis(page, cluster):
     index = cluster.client().set("/d/a", "1").node.modified_index
     for value in "12":
         demo.put(cluster.urls[0], "a", value)
-    expect(page.locator("#overview")).to_contain_text(f"v2: 2 keys and directories, index {index}")
+    expect(page.locator("#overview")).to_contain_text(f"v2: 1 key, index {index}")
     expect(page.locator("#overview")).to_contain_text("v3: 1 key, revision 3")
 
 
@@ -90,7 +90,7 @@ def test_locks_of_python_clients_are_listed(page, cluster):
     demo.take_python_locks(cluster.urls[0])
     go_to(page, "!locks")
     for name, lease in (("nightly-report", "a1"), ("/locks/billing", "a2")):
-        expect(table_row(page, name)).to_contain_text(re.compile(f"locklease {lease}TTL 5"))
+        expect(table_row(page, name)).to_contain_text(re.compile(f"lease {lease:0>16}TTL 5"))
 
 
 @pytest.mark.slow
@@ -107,7 +107,7 @@ def test_observers_are_in_the_diagram_and_requests_in_the_charts(page, cluster):
     visit(page, cluster.urls[0])
     expect(node(page, observer)).to_be_visible()
     cluster.kill(observer)
-    expect(page.locator(".alarms")).to_contain_text("o1observer disconnected")
+    expect(page.locator(".alarms")).to_contain_text("o1observer unreachable")
     expect(node(page, observer)).to_contain_text("unreachable")
 
 
@@ -230,14 +230,15 @@ def test_a_directory_is_a_live_table_that_sorts(page, cluster):
     names = page.locator("[role=gridcell]:first-child")
     expect(names).to_have_text(["a", "b", "c/"])
     index = str(client.get("/d/b").node.modified_index)
-    expect(table_row(page, "b").get_by_role("gridcell")).to_have_text(["b", "first", "2 h", index])
+    cells = table_row(page, "b").get_by_role("gridcell")
+    expect(cells).to_have_text(["b", "first", re.compile("^2 h"), index])
     click(page, "Sort by Index")
     expect(names).to_have_text(["b", "a", "c/"])
     click(page, "Sort by Index")
     client.set("/d/b", "third")
     client.set("/d/c/y", "")
     expect(names).to_have_text(["b", "c/", "a"])
-    expect(table_row(page, "c/")).to_contain_text("2 keys")
+    expect(table_row(page, "c/")).to_contain_text("2 entries")
     page.get_by_role("grid").press("ArrowDown")
     page.keyboard.press("Enter")
     expect(page.locator("#value")).to_have_text("third")
@@ -268,12 +269,12 @@ def test_locks_view_lists_holders_and_waiters(page, cluster):
     demo.enqueue(url, "jobs/reindex", 0xA)
     with client.lock("migration"), client.election("scheduler", "<b>host-7"):
         page.get_by_role("link", name="Locks").click()
-        expect(table_row(page, "migration")).to_contain_text(re.compile(r"lock.*PID \d+.*or later"))
+        expect(table_row(page, "migration")).to_contain_text(re.compile(r"PID \d+.*or later"))
         expect(table_row(page, "scheduler")).to_contain_text(re.compile("<b>host-7.*not recorded"))
     queue = table_row(page, "jobs/reindex").get_by_role("link")
-    expect(queue).to_have_text(["lease b", "lease a"])
+    expect(queue).to_have_text([f"lease {0xB:016x}", f"lease {0xA:016x}"])
     demo.call(url, "v3/lease/revoke", ID=0xB)
-    expect(queue).to_have_text(["lease a"])
+    expect(queue).to_have_text([f"lease {0xA:016x}"])
     expect(table_row(page, "migration")).to_have_count(0)
 
 
@@ -285,7 +286,7 @@ def test_the_elections_of_etcdctl_are_listed(page, cluster):
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             go_to(page, "!locks")
-            expect(table_row(page, "boss")).to_contain_text("electioncandidate-1")
+            expect(table_row(page, "boss")).to_contain_text("candidate-1")
         finally:
             process.kill()
 
@@ -305,7 +306,9 @@ def test_users_and_roles_are_shown_to_root_of_each_api(page, cluster):
     expect(page.get_by_role("row", name="app read /app/*")).to_be_visible()
     click(page, "Log in to v3")
     log_in(page, "root", "pw")
-    expect(page.get_by_role("row", name="alice shop")).to_be_visible()
+    expect(page.locator(".card", has_text="v3 users").get_by_role("cell")).to_have_text(
+        ["alice", "shop", "root", "root"]
+    )
     expect(page.get_by_role("row", name="shop readwrite apps/shop/*")).to_be_visible()
 
 

@@ -12,12 +12,18 @@ const UNKNOWN = ["", "state unknown"];
 
 const seenObservers = new Map(); // by name and URLs: {observer, source: a member's ID, time}
 
-export function lagState(behind) {
+/** The order of names, for `sort`: `web2` comes before `web10`. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+function lagState(behind) {
   return [
     behind > MAX_LAG ? "warn" : "good",
     behind > 0 ? `${count(behind, "change")} behind` : "in sync",
   ];
 }
+
+const observerState = ({ unresponsive, behind }) =>
+  unresponsive ? ["bad", "unresponsive"] : lagState(behind);
 
 /**
  * Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the
@@ -53,9 +59,7 @@ export async function pollCluster(onStatus) {
  */
 function interpret(body, ownFault) {
   const isConnected = !ownFault;
-  const members = body.members.toSorted((a, b) =>
-    a.name.localeCompare(b.name, "en", { numeric: true }),
-  );
+  const members = body.members.toSorted((a, b) => byName(a.name, b.name));
   const self = members.find(({ id }) => id === body.id);
   const local = body.isForwarded ? null : self;
   const raft = isConnected ? self?.report.raft : undefined;
@@ -69,7 +73,7 @@ function interpret(body, ownFault) {
   }
   addObservers(members, leader, isConnected);
   const observerCount = members.reduce(
-    (sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0),
+    (sum, { report }) => sum + (report ? report.observers.length + report.moreObservers : 0),
     0,
   );
   let outage =
@@ -108,7 +112,7 @@ function addObservers(members, leader, isConnected) {
       });
     }
     member.observers = listed.map((observer) =>
-      withState(observer, isConnected ? lagState(observer.behind) : UNKNOWN),
+      withState(observer, isConnected ? observerState(observer) : UNKNOWN),
     );
   }
   for (const [key, seen] of seenObservers) {
@@ -132,6 +136,7 @@ function roleOf(member, leader, isConnected) {
 function stateOf(member, leader) {
   if (member.fault && member.isLearner && !member.clientURLs.length) return ["warn", "not started"];
   if (member.fault) return ["bad", member.fault];
+  if (!member.report) return UNKNOWN;
   if (member.alarm && member.report.rejectsWrites) return ["bad", "rejects writes"];
   const [tone, state] = replicationState(member, leader);
   // A member that is catching up has an alarm too, but its progress is more informative.
@@ -140,11 +145,11 @@ function stateOf(member, leader) {
 
 function replicationState(member, leader) {
   if (member === leader) return ["good", "healthy"];
-  if (!leader || member.report?.raft.lead === "0") return ["warn", "no leader"];
+  if (!leader || member.report.raft.lead === "0") return ["warn", "no leader"];
   const raft = leader.report?.raft;
   const progress = raft?.progress[member.id];
   // The leader's report is pending.
-  if (!progress) return ["good", "connected"];
+  if (!progress) return UNKNOWN;
   if (progress.state === "ProgressStateSnapshot") return ["warn", "loading a snapshot"];
   return lagState(raft.commit - progress.match);
 }

@@ -1,15 +1,18 @@
 // Views that exist only while they have rows: fleet's machines and units, flannel's subnets, and
-// observers.
+// observers. The tables follow the rules of fleet's registry_view.py and flannel's leases.py, and
+// tests compare them with those programs.
 
-import { getJson } from "./api.js";
-import { lagState } from "./cluster.js";
-import { ascending, badge, count, emptyState, h, hint, strong, table } from "./dom.js";
-import { observerNodes } from "./overview.js";
-import { countKeys, readValues } from "./v2.js";
+import { byName } from "./cluster.js";
+import { badge, count, emptyState, h, hint, strong } from "./dom.js";
+import { filteredTable } from "./filtered.js";
+import { observerItems } from "./overview.js";
+import { readValues, search } from "./v2.js";
 
 const FLEET = "/_coreos.com/fleet";
-const SUBNETS = "/coreos.com/network/subnets";
-const MAX_INVALID = 5; // listed of the keys that do not fit into a table
+const FLANNEL = "/coreos.com/network";
+const SHORT_ID_LENGTH = 8; // as in fleetctl
+const OCTET = "(25[0-5]|2[0-4]\\d|1\\d\\d|[1-9]?\\d)";
+const IPV4 = new RegExp(`^${OCTET}(\\.${OCTET}){3}$`);
 
 /** Each value below a directory: `{key, names, value}` with the names that lead to it. */
 async function values(directory) {
@@ -21,115 +24,176 @@ async function values(directory) {
 }
 
 /**
- * The rows that `row(names, fields)` builds from the JSON objects `depth` levels below a directory.
- * The keys of all other values are added to `invalid`.
+ * The records that `decode(names, fields)` builds from the JSON objects `depth` levels below a
+ * directory. The keys of all other values, and of those that it rejects, are added to `invalid`.
  */
-function rowsOf(found, depth, invalid, row) {
+function recordsOf(found, depth, invalid, decode) {
   return found.flatMap(({ key, names, value }) => {
-    const fields = names.length === depth ? parseObject(value) : null;
-    if (fields) return [row(names, fields)];
+    const fields = names.length === depth && parseObject(value);
+    const record = fields && decode(names, fields);
+    if (record) return [record];
     invalid.push(key);
     return [];
   });
 }
 
+const byFirst = ([a], [b]) => byName(a, b);
+const asObject = (value) => (typeof value === "object" && !Array.isArray(value) ? value : null);
+const asText = (value) => (typeof value === "string" ? value : "");
+
 function parseObject(text) {
   try {
-    const value = JSON.parse(text);
-    return typeof value === "object" && !Array.isArray(value) ? value : null;
+    return asObject(JSON.parse(text));
   } catch {
     return null;
   }
 }
 
-const pairs = (metadata) =>
-  Object.entries(metadata ?? {})
-    .map(([name, value]) => `${name}=${value}`)
-    .join(", ");
+// --- fleet ---
 
-async function machines(invalid) {
-  const found = (await values(`${FLEET}/machines`)).filter(({ names }) => names[1] !== "metadata");
-  return rowsOf(found, 2, invalid, ([id], { PublicIP, Metadata }) => [
-    id.slice(0, 8),
-    PublicIP,
-    pairs(Metadata),
+/** The registered machines, by ID. The metadata that was set at run time outlasts a machine. */
+async function readMachines(invalid) {
+  const found = await values(`${FLEET}/machines`);
+  const objects = found.filter(({ names }) => names[1] === "object");
+  const machines = new Map(
+    recordsOf(objects, 2, invalid, ([id], { PublicIP, Metadata }) => [
+      id,
+      { address: asText(PublicIP), metadata: new Map(Object.entries(asObject(Metadata) ?? {})) },
+    ]),
+  );
+  for (const { names, value } of found) {
+    const [id, part, ...name] = names;
+    if (part === "metadata" && name.length) machines.get(id)?.metadata.set(name.join("/"), value);
+  }
+  return machines;
+}
+
+async function machineRows(invalid) {
+  const pairs = (metadata) =>
+    [...metadata]
+      .filter(([, value]) => asText(value))
+      .sort(byFirst)
+      .map(([name, value]) => `${name}=${value}`);
+  return [...(await readMachines(invalid))].map(([id, { address, metadata }]) => [
+    id,
+    address,
+    pairs(metadata).join(", "),
   ]);
 }
 
-async function units(invalid) {
-  const [jobs, states, hosts] = await Promise.all([
+/** The rows of `fleetctl list-units`, and one for each submitted unit that it does not list. */
+async function unitRows(invalid) {
+  const [jobs, reports, machines] = await Promise.all([
     values(`${FLEET}/job`),
     values(`${FLEET}/states`),
-    machines([]),
+    readMachines([]),
   ]);
-  const address = new Map(hosts.map(([id, ip]) => [id, ip]));
-  const desired = new Map();
-  for (const { names, value } of jobs) {
-    if (names[1] === "target-state") desired.set(names[0], value);
-  }
-  const known = states.filter(({ names }) => desired.has(names[0]) || names.length !== 2);
-  const running = rowsOf(known, 2, invalid, ([unit, machine], { activeState, subState }) => {
-    const host = machine.slice(0, 8);
-    const state = badge(
-      `${activeState}, ${subState}`,
-      { active: "good", failed: "bad" }[activeState],
-    );
-    return [unit, desired.get(unit), state, `${host} ${address.get(host) ?? ""}`];
-  });
-  const placed = new Set(states.map(({ names }) => names[0]));
-  const others = [...desired]
-    .filter(([unit]) => !placed.has(unit))
-    .map(([unit, state]) => [unit, state, badge("unscheduled"), ""]);
-  return [...running, ...others].sort(([a], [b]) => ascending(a, b));
+  const parts = new Map(jobs.map(({ names, value }) => [names.join("/"), value]));
+  const desired = new Map(
+    [...parts.keys()]
+      .flatMap(submittedUnit)
+      .map((unit) => [unit, parts.get(`${unit}/target-state`) ?? "inactive"]),
+  );
+  const states = recordsOf(
+    reports,
+    2,
+    invalid,
+    ([unit, id], fields) => asText(fields.machineState?.ID) && { ...fields, unit, id },
+  );
+  // A machine's key expires soon after it is gone, but the states that it reported live longer.
+  const current = states.filter(({ id }) => machines.has(id));
+  const reported = new Set(current.map(({ unit }) => unit));
+  return [
+    ...current.map((state) => [
+      state.unit,
+      desired.get(state.unit),
+      stateBadge(state),
+      machineLabel(state.id, machines.get(state.id)),
+    ]),
+    ...[...desired]
+      .filter(([unit]) => !reported.has(unit))
+      .map(([unit, state]) => [unit, state, badge("not reported"), ""]),
+  ].sort(byFirst);
 }
 
-async function subnets(invalid) {
-  const row = ([subnet], { PublicIP, BackendType }) => [
-    subnet.replace("-", "/"),
-    PublicIP,
-    BackendType,
-  ];
-  return rowsOf(await values(SUBNETS), 1, invalid, row);
+/** The unit, if any, that this key below `job` proves to exist. Others outlast their unit. */
+const submittedUnit = (path) => /^([^/]+)\/object$/.exec(path)?.slice(1) ?? [];
+
+async function countUnits() {
+  const { entries } = await search(`${FLEET}/job/`, { text: "/object" });
+  return entries.flatMap(({ name }) => submittedUnit(name)).length;
 }
+
+function stateBadge({ activeState, subState }) {
+  const text = [activeState, subState].map((state) => asText(state) || "-").join(", ");
+  return badge(text, { active: "good", failed: "bad" }[activeState]);
+}
+
+function machineLabel(id, { address }) {
+  return h("span", { title: id }, `${id.slice(0, SHORT_ID_LENGTH)}...${address && `/${address}`}`);
+}
+
+// --- flannel ---
+
+function isSubnet(text) {
+  const [, address = "", length] = /^(.*)\/(\d\d?)$/.exec(text) ?? [];
+  const number = address.split(".").reduce((sum, octet) => 256 * sum + Number(octet), 0);
+  return IPV4.test(address) && length <= 32 && number % 2 ** (32 - length) === 0;
+}
+
+/** A field of an object. As in Go, its name is case-insensitive. */
+const goField = (fields, name) =>
+  Object.entries(fields ?? {}).findLast(([key]) => key.toLowerCase() === name)?.[1];
+
+async function subnetRows(invalid) {
+  const [leases, [config]] = await Promise.all([
+    values(`${FLANNEL}/subnets`),
+    values(`${FLANNEL}/config`),
+  ]);
+  // The leases of some backends name none.
+  const backend = goField(goField(parseObject(config?.value), "backend"), "type");
+  const usual = config ? asText(backend).toLowerCase() || "udp" : "";
+  return recordsOf(leases, 1, invalid, ([name], fields) => {
+    const [subnet, host] = [name.replace("-", "/"), asText(goField(fields, "publicip"))];
+    const row = [subnet, host, asText(goField(fields, "backendtype")) || usual];
+    return isSubnet(subnet) && IPV4.test(host) && row;
+  }).sort(byFirst);
+}
+
+// --- the views ---
 
 function invalidKeys(keys) {
-  const more = keys.length > MAX_INVALID ? ` and ${keys.length - MAX_INVALID} more` : "";
+  const title = `Skipped ${count(keys.length, "key")} with unexpected values`;
+  const items = keys.map((key) => h("li", null, key));
   return h(
-    "p",
-    { class: "bad" },
-    `Skipped keys with unexpected values: ${keys.slice(0, MAX_INVALID).join(", ")}${more}`,
+    "details",
+    { class: "card" },
+    h("summary", null, title),
+    h("ul", { class: "outline" }, items),
   );
 }
 
-/** A view that shows and counts the rows that `read` builds from a directory. */
-function tableView(title, subtitle, symbol, directory, columns, read) {
+/** A view that shows and counts the rows that `read(invalid)` returns. */
+function tableView(title, subtitle, symbol, columns, read) {
   const content = async () => {
     const invalid = [];
     const rows = await read(invalid);
     const body = rows.length
-      ? table(columns, rows)
+      ? filteredTable(title, columns, rows)
       : emptyState(symbol, `No ${title.toLowerCase()}`);
     return [h("div", { class: "card" }, body), invalid.length > 0 && invalidKeys(invalid)];
   };
-  return { title, subtitle, symbol, count: () => countKeys(`${directory}/`), content };
+  return { title, subtitle, symbol, count: async () => (await read([])).length, content };
 }
 
-/** The observers of each member. The one that serves the page lists more than its report has. */
-async function readObservers(status) {
-  return Promise.all(
-    (status?.members ?? []).map(async (member) => {
-      const { observers = [], moreObservers: more = 0 } = member.report ?? {};
-      const listed =
-        member === status.local ? await getJson("/v2/stats/observers") : { observers, more };
-      return { source: member.name, ...listed };
-    }),
-  );
-}
-
-function observerItem({ name, level, behind, watchers, clients, clientURLs }, children, source) {
-  const [tone, state] = lagState(behind);
-  const details = [count(watchers, "watcher"), count(clients, "client"), ...clientURLs];
-  if (level === 1) details.push(`follows ${source}`);
+function observerItem(observer, children, source) {
+  const { name, level, tone, state, watchers, clients, clientURLs } = observer;
+  const details = [...clientURLs];
+  // The rest is from its last report.
+  if (tone === "good" || tone === "warn") {
+    details.unshift(count(watchers, "watcher"), count(clients, "client"));
+    if (level === 1) details.push(`follows ${source}`);
+  }
   const followers = children.length > 0 && h("ul", null, children);
   return h(
     "li",
@@ -148,42 +212,36 @@ export const LAYER_VIEWS = {
     "Machines",
     "The hosts of fleet.",
     "server",
-    `${FLEET}/machines`,
     ["Machine", "Address", "Metadata"],
-    machines,
+    machineRows,
   ),
-  units: tableView(
-    "Units",
-    "The units that fleet schedules.",
-    "box",
-    `${FLEET}/job`,
-    ["Unit", "Desired state", "State", "Machine"],
-    units,
-  ),
+  units: {
+    ...tableView(
+      "Units",
+      "The units of fleet, as its registered machines report them.",
+      "box",
+      ["Unit", "Desired state", "State", "Machine"],
+      unitRows,
+    ),
+    count: countUnits,
+  },
   subnets: tableView(
     "Subnets",
-    "The leases of flannel's hosts.",
+    "The leases of flannel's hosts. A lease outlasts its host.",
     "network",
-    SUBNETS,
     ["Subnet", "Host", "Backend"],
-    subnets,
+    subnetRows,
   ),
   observers: {
     title: "Observers",
     subtitle: "Read replicas that follow a member, or another observer.",
     symbol: "eye",
-    count: async (status) =>
-      (await readObservers(status)).reduce(
-        (sum, { observers, more }) => sum + observers.length + more,
-        0,
-      ),
+    count: async (status) => status?.observerCount,
     async content(status) {
-      const items = (await readObservers(status)).flatMap(({ source, observers, more }) => [
-        ...observerNodes([...observers], 1, (observer, children) =>
-          observerItem(observer, children, source),
-        ),
-        ...(more ? [h("li", { class: "hint" }, `and ${more} more`)] : []),
-      ]);
+      if (!status) return null;
+      const items = status.members.flatMap((member) =>
+        observerItems(member, (observer, below) => observerItem(observer, below, member.name)),
+      );
       if (!items.length) return h("div", { class: "card" }, emptyState("eye", "No observers"));
       return h("ul", { class: "card outline" }, items);
     },

@@ -1,6 +1,6 @@
 // The overview: a diagram of members and observers, charts, alarms and elections.
 
-import { memberLink } from "./cluster.js";
+import { byName, memberLink } from "./cluster.js";
 import {
   badge,
   byteSize,
@@ -20,7 +20,6 @@ import { countKeys } from "./v2.js";
 
 const WINDOW_S = 60; // of the charts
 const SAMPLE_S = 1;
-const MAX_ELECTIONS = 6;
 const QUOTA_WARNING = 0.8; // as in the members' logs
 const DAY_S = 86400;
 const EXPIRY_WARNING_S = 30 * DAY_S; // as in alerts.yml
@@ -28,8 +27,11 @@ const EXPIRY_WARNING_S = 30 * DAY_S; // as in alerts.yml
 const MAX_COUNTED_BYTES = 64 << 20; // of v2 keys: a count visits all of them
 const MAX_COUNT_PAUSE_MS = 5000; // a slow network must not leave the count outdated
 const COUNT_IDLE_FACTOR = 20; // the pause after a count, relative to its duration
+const UNCOUNTED = { count: null, index: null, nextAt: 0 };
 
-const v2Keys = { count: null, index: null, nextAt: 0 };
+let v2Keys = { ...UNCOUNTED };
+addEventListener("login", () => (v2Keys = { ...UNCOUNTED }));
+
 const samples = []; // {time, requests, latency, v2, v3}, oldest first
 const counters = new Map(); // by member ID: its last report, and the rates since the one before
 
@@ -60,22 +62,22 @@ export function recordSample({ members, self, isConnected }) {
 
 /** Count the v2 keys again if they have changed. The count is null without access to all keys. */
 export async function countV2Keys({ self, v2Index }) {
-  const startedAt = performance.now();
-  if (v2Index === v2Keys.index || startedAt < v2Keys.nextAt) return;
-  v2Keys.nextAt = Infinity;
+  // A login replaces the object, which discards a pending count.
+  const [keys, startedAt] = [v2Keys, performance.now()];
+  if (v2Index === keys.index || startedAt < keys.nextAt) return;
+  keys.nextAt = Infinity;
   const isSmall = self?.report.memory.v2.bytes <= MAX_COUNTED_BYTES;
-  v2Keys.count = isSmall ? await countKeys("/", true).catch(() => null) : null;
-  v2Keys.index = v2Index;
+  keys.count = isSmall ? await countKeys("/", true).catch(() => null) : null;
+  keys.index = v2Index;
   const now = performance.now();
-  v2Keys.nextAt = now + Math.min(MAX_COUNT_PAUSE_MS, COUNT_IDLE_FACTOR * (now - startedAt));
+  keys.nextAt = now + Math.min(MAX_COUNT_PAUSE_MS, COUNT_IDLE_FACTOR * (now - startedAt));
 }
 
 /** The size and the position of each key space that the member serves. */
 function keyFacts({ v2Index, v3Keys, v3Revision }) {
-  const nodes =
-    v2Keys.count > 1 ? `${number(v2Keys.count)} keys and directories` : count(v2Keys.count, "key");
+  const keys = v2Keys.count === null ? "" : `${count(v2Keys.count, "key")}, `;
   return [
-    v2Index && `v2: ${v2Keys.count === null ? "" : `${nodes}, `}index ${v2Index}`,
+    v2Index && `v2: ${keys}index ${v2Index}`,
     v3Revision && `v3: ${count(v3Keys, "key")}, revision ${v3Revision}`,
   ];
 }
@@ -83,7 +85,9 @@ function keyFacts({ v2Index, v3Keys, v3Revision }) {
 export function overview(status, action) {
   const { members, self, local, leader, observerCount, isConnected } = status;
   const alarms = alarmsOf(status);
+  const isKnown = isConnected && members.every(({ tone }) => tone);
   let health = alarms.length ? badge("Degraded", "warn") : badge("Healthy", "good");
+  if (!alarms.length && !isKnown) health = badge("Unknown");
   if (status.outage) health = badge("Unavailable", "bad");
   if (!isConnected) health = badge("Unknown");
   const viewpoint =
@@ -128,7 +132,12 @@ export function overview(status, action) {
       "div",
       { class: "panels" },
       card("Replication", "", h("div", { class: "scroll", tabindex: 0 }, diagram)),
-      h("div", { class: "columns" }, alarmsCard(alarms, isConnected), electionsCard(status)),
+      h(
+        "div",
+        { class: "columns" },
+        alarmsCard(isConnected ? alarms : [], isKnown),
+        electionsCard(status),
+      ),
     ),
   ];
 }
@@ -162,26 +171,20 @@ function node(replica, children, local) {
 }
 
 function memberNode(member, local, followers = []) {
-  const unlisted = member.report?.moreObservers;
-  const more = unlisted
-    ? [h("li", { class: "hint" }, `and ${count(unlisted, "more observer")}`)]
-    : [];
-  return node(
-    member,
-    [...followers, ...observerNodes([...member.observers], 1, node), ...more],
-    local,
-  );
+  return node(member, [...followers, ...observerItems(member, node)], local);
 }
 
-/**
- * Take the observers of one level, with their descendants, from the start of a depth-first list.
- */
-export function observerNodes(queue, level, draw) {
-  const nodes = [];
-  while (queue[0]?.level === level) {
-    nodes.push(draw(queue.shift(), observerNodes(queue, level + 1, draw)));
-  }
-  return nodes;
+/** The list items of a member's observers. `draw(observer, children)` returns one. */
+export function observerItems({ observers, report }, draw) {
+  const queue = [...observers]; // depth first
+  const take = (level) => {
+    const found = [];
+    while (queue[0]?.level === level) found.push([queue.shift(), take(level + 1)]);
+    return found.sort(([a], [b]) => byName(a.name, b.name)).map((each) => draw(...each));
+  };
+  const more = report?.moreObservers;
+  const rest = more ? [h("li", { class: "hint" }, `and ${count(more, "more observer")}`)] : [];
+  return [...take(1), ...rest];
 }
 
 // --- charts ---
@@ -241,6 +244,7 @@ const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
 
 // --- alarms and elections ---
 
+const isUnwell = ({ tone }) => tone === "bad" || tone === "warn";
 const expiresSoon = ({ report }) => report?.certificate?.secondsLeft < EXPIRY_WARNING_S;
 
 function expiryAlarm({ name, report }) {
@@ -252,34 +256,31 @@ function expiryAlarm({ name, report }) {
 }
 
 function alarmsOf({ members, self, quotaAlarm }) {
-  const unwell = members.filter(({ tone }) => tone === "bad" || tone === "warn");
   const full = Object.entries(self?.report.memory ?? {}).filter(
     ([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota,
   );
-  const missing = members
+  const observers = members
     .flatMap(({ observers }) => observers)
-    .filter(({ tone }) => tone === "bad");
+    .filter(isUnwell)
+    .map(({ name, state }) => ["warn", name, `observer ${state}`]);
   return [
-    ...unwell.map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
+    ...members.filter(isUnwell).map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
     ...members.filter(expiresSoon).map(expiryAlarm),
-    ...missing.map(({ name }) => ["warn", name, "observer disconnected"]),
+    ...observers,
     ...(quotaAlarm
       ? [["warn", "Quota", quotaAlarm]]
       : full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`])),
   ];
 }
 
-function alarmsCard(alarms, isConnected) {
+function alarmsCard(alarms, isKnown) {
   const rows = alarms.map(([tone, subject, text]) =>
     h("li", { class: tone }, icon("alert"), strong(subject), withCode(text)),
   );
-  const none = h("li", { class: "good" }, icon("check"), "No alarms");
-  const known = rows.length ? rows : none;
-  return card(
-    "Alarms",
-    "",
-    h("ul", { class: "alarms" }, isConnected ? known : h("li", { class: "hint" }, "Unknown")),
-  );
+  const none = isKnown
+    ? h("li", { class: "good" }, icon("check"), "No alarms")
+    : h("li", { class: "hint" }, "Unknown");
+  return card("Alarms", "", h("ul", { class: "alarms" }, rows.length ? rows : none));
 }
 
 /**
@@ -290,16 +291,14 @@ function electionsCard({ members }) {
     .flatMap(({ report }) => report?.elections ?? [])
     .sort((a, b) => b.term - a.term || a.time - b.time);
   const elections = sightings.filter(({ term }, at) => term !== sightings[at - 1]?.term);
-  const rows = elections
-    .slice(0, MAX_ELECTIONS)
-    .map(({ term, leader, time }) => [
-      term,
-      members.find(({ id }) => id === leader)?.name ?? leader,
-      h(
-        "span",
-        { title: new Date(1000 * time).toLocaleString() },
-        `${duration(Date.now() / 1000 - time)} ago`,
-      ),
-    ]);
+  const rows = elections.map(({ term, leader, time }) => [
+    term,
+    members.find(({ id }) => id === leader)?.name ?? leader,
+    h(
+      "span",
+      { title: new Date(1000 * time).toLocaleString() },
+      `${duration(Date.now() / 1000 - time)} ago`,
+    ),
+  ]);
   return card("Recent elections", "", table(["Term", "Leader", "First seen"], rows));
 }

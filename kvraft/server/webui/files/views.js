@@ -30,16 +30,17 @@ export class Views {
   #status = null; // of the cluster
   #name = null;
   #timer = 0;
+  #reads = 0; // of a view; only the latest one is drawn
   #views = {
     locks: {
       title: "Locks and elections",
-      subtitle: "The oldest client in a queue holds it.",
+      subtitle: "Claims, and locks in other directories, have no fixed place and are not listed.",
       content: () => this.#perApi(locksCard),
     },
     leases: {
       title: "Leases",
       subtitle: "A lease deletes its keys unless a client renews it in time.",
-      content: leasesCard,
+      content: () => leasesCard(() => this.refresh()),
     },
     users: {
       title: "Users and roles",
@@ -52,6 +53,10 @@ export class Views {
   constructor() {
     this.countLayers();
     setInterval(() => this.countLayers(), COUNT_MS);
+    addEventListener("login", () => {
+      this.#counts = {};
+      this.#drawNavigation();
+    });
   }
 
   /** The title of a view; undefined if there is no such view. */
@@ -69,13 +74,14 @@ export class Views {
   }
 
   async refresh() {
-    const [name, startedAt] = [this.#name, performance.now()];
+    const [name, read, startedAt] = [this.#name, ++this.#reads, performance.now()];
     if (!this.titleOf(name)) return;
     const content = document.hidden
       ? null
       : await this.#views[name].content(this.#status).catch(errorCard);
-    if (name !== this.#name) return;
+    if (read !== this.#reads) return;
     if (content) this.#draw(content);
+    if (name in LAYER_VIEWS) this.#count(name);
     clearTimeout(this.#timer);
     this.#timer = setTimeout(
       () => this.refresh(),
@@ -83,24 +89,25 @@ export class Views {
     );
   }
 
-  async countLayers() {
-    if (document.hidden) return;
-    await Promise.all(
-      Object.entries(LAYER_VIEWS).map(
-        async ([name, view]) =>
-          (this.#counts[name] = await view.count(this.#status).catch(() => 0)),
-      ),
-    );
-    this.#drawNavigation();
+  countLayers() {
+    for (const name of Object.keys(LAYER_VIEWS)) this.#count(name);
   }
 
   /** Take the latest status of the cluster, which lists its observers. */
   setStatus(status) {
-    const connected = (of) => String(of?.members.map(({ report }) => report?.observers.length));
-    const [isFirst, hasChanged] = [!this.#status, connected(status) !== connected(this.#status)];
     this.#status = status;
-    if (hasChanged) this.countLayers();
-    if (isFirst && this.#name === "observers") this.refresh();
+    // A member without a quorum serves old keys, and they do not expire.
+    byId("table").classList.toggle("unconfirmed", !status.isConnected || Boolean(status.outage));
+    if (this.#name === "observers") this.refresh();
+    else this.#count("observers");
+  }
+
+  async #count(name) {
+    if (document.hidden) return;
+    // A login replaces the object, which discards a pending count.
+    const counts = this.#counts;
+    counts[name] = await LAYER_VIEWS[name].count(this.#status).catch(() => 0);
+    this.#drawNavigation();
   }
 
   #perApi(read) {
