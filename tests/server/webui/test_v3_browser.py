@@ -164,7 +164,7 @@ def test_earlier_values_end_at_the_compacted_revision(page, cluster):
     call(url, "v3/kv/deleterange", key=b64("a"))
     put(url, "a", "recreated")
     expect(page.locator("#value")).to_have_text("recreated")
-    expect(page.locator("details")).to_have_count(0)
+    expect(page.locator("details li code, details li .hint")).to_have_text(["deleted", "5"])
 
 
 @pytest.mark.slow
