@@ -9,8 +9,8 @@ from kvraft.client.job import Job, _Attempt
 
 
 @wraps(Job, "_report")
-def _lost_job_counts_as_done(original: Function, job: Job[Any], error: Any) -> Any:
-    is_handled = original(job, error)
+def _lost_job_counts_as_done(original: Function, job: Job[Any], error: Any, *rest: Any) -> Any:
+    is_handled = original(job, error, *rest)
     if error is None:
         job._taken.outcome = ""
     return is_handled
