@@ -1,7 +1,7 @@
 """A streaming parser for responses of the keys API: bytes in, nodes out.
 
 A million keys are 200 MB of JSON, and more than that as Python objects. This parser holds only the
-incomplete node, so a listing may have any length.
+incomplete node, so a listing may have any length. Its time is linear, also in the size of one node.
 
 The fast path reads what servers write: Go and kvraft emit a node's fields in a fixed order, without
 spaces. A proxy may have re-encoded the JSON, so any other layout is read field by field. If the key
@@ -19,7 +19,13 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
-_STRING: Final = r'"([^"\\]*+(?:\\.[^"\\]*+)*+)"'
+from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectionLost
+
+# An incomplete node up to this length is parsed again after every chunk, which costs little.
+_SMALL_NODE_CHARS: Final = 1024
+
+# No string contains a quote after `Reader._decode`. Skipping escapes here is eight times slower.
+_STRING: Final = r'"([^"]*+)"'
 _NODE: Final = re.compile(
     rf',?\{{(?:"key":{_STRING},?)?(?:"value":{_STRING},?)?("dir":true,?)?'
     rf'(?:"expiration":{_STRING},?)?'
@@ -78,7 +84,12 @@ class Reader:
 
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        self._text = ""
+        # A backslash that ended the last chunk is kept here, until its escape is complete.
+        self._backslash = ""
+        self._unparsed: list[str] = []
+        self._unparsed_chars = 0
+        # Parsing resumes when there is this much text.
+        self._wanted_chars = 0
         # These are the directories whose children are being read, outermost first.
         # A directory that the fast path has parsed is represented by None.
         self._open_directories: list[_OpenDirectory | None] = []
@@ -90,8 +101,19 @@ class Reader:
         self._root_started = self._root_ended = False
 
     def feed(self, data: bytes) -> Iterator[Part]:
-        """Yield the parts that this chunk completes. Raises NotStreamable."""
-        text = self._text + self._decoder.decode(data)
+        """Yield the next complete parts; an empty chunk yields all that remain.
+
+        Raises NotStreamable, or ConnectionLost if one node exceeds the limit of a whole response.
+        """
+        text = self._decode(data)
+        self._unparsed.append(text)
+        self._unparsed_chars += len(text)
+        if self._unparsed_chars > MAX_RESPONSE_BYTES:
+            raise ConnectionLost("the response is too large")
+        if data and self._unparsed_chars < self._wanted_chars:
+            return
+        text = "".join(self._unparsed)
+        self._unparsed.clear()
         offset = 0 if self._root_started else self._find_root(text)
         levels, waiting = self._open_directories, self._buffered
         while self._root_started and not self._root_ended:
@@ -117,14 +139,26 @@ class Reader:
             if not self._incomplete:
                 yield from waiting
                 waiting.clear()
-        self._text = text[offset:]
+        self._unparsed.append(text[offset:])
+        self._unparsed_chars = left = len(text) - offset
+        # Each attempt starts at the beginning of the node, so wait until its text has doubled.
+        self._wanted_chars = 2 * left if left > _SMALL_NODE_CHARS else 0
 
     def end(self) -> None:
-        """Raises NotStreamable if the response is not complete."""
-        _, offset = _parse_fields(self._text, 0, _ROOT)
-        closed = _CLOSE_BRACE.match(self._text, offset)
-        if not (self._root_ended and closed and not self._text[closed.end() :].strip()):
+        """Raises NotStreamable if the response is not complete. Feed an empty chunk first."""
+        text = "".join(self._unparsed) + self._backslash
+        _, offset = _parse_fields(text, 0, _ROOT)
+        closed = _CLOSE_BRACE.match(text, offset)
+        if not (self._root_ended and closed and not text[closed.end() :].strip()):
             raise NotStreamable
+
+    def _decode(self, data: bytes) -> str:
+        """Decode a chunk, and write its escaped backslashes and quotes as code points."""
+        text = self._backslash + self._decoder.decode(data)
+        if "\\" in text:
+            text = text.replace(r"\\", r"\u005c").replace(r"\"", r"\u0022")
+        self._backslash = "\\" if text.endswith("\\") else ""
+        return text.removesuffix("\\")
 
     def _find_root(self, text: str) -> int:
         """Return the offset of the root node; 0 if it has not arrived yet."""

@@ -146,6 +146,7 @@ async def _read_records(
 
     try:
         index = await client.scan(key, receiver)
+        take(b"")
         listing.end()
     except NotStreamable:
         # The response cannot be parsed incrementally, so repeat the read without streaming.

@@ -68,6 +68,7 @@ class _Listing:
             parse_result(response.status, "", response.body)
         if not self._received:
             raise EmptyBody(EMPTY_BODY)
+        self._on_data(b"")
         try:
             self._reader.end()
         except NotStreamable:
