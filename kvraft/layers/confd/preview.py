@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import difflib
+import os
 import posixpath
 import re
+import subprocess
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kvraft.client.errors import KeyNotFound
-from kvraft.errors import KvraftError
+from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd.backends.listing import Backend, without_prefix
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.renderer import Renderer
@@ -17,25 +19,26 @@ from kvraft.layers.confd.resource import Resource, dest_for_key, matching_keys, 
 from kvraft.lib.quoting import escape_controls
 
 _MISSING_KEY: Final = re.compile(r"key does not exist: (.*)")
-_NO_FINAL_NEWLINE: Final = "\n\\ No newline at end of file\n"
 
 
 def diff_files(present: str, new: str) -> str:
-    """Return a unified diff between the file `present`, which may not exist, and `new`."""
-    lines = difflib.unified_diff(
-        _read_lines(present), _read_lines(new), present, f"{present} (new)"
-    )
-    return escape_controls(
-        "".join(line if line.endswith("\n") else line + _NO_FINAL_NEWLINE for line in lines)
-    )
+    """Return a unified diff between the file `present`, which may not exist, and `new`.
 
-
-def _read_lines(path: str) -> list[str]:
+    Raises CallerError. This runs diff(1), because `difflib` takes quadratic time for similar
+    blocks, and marks unchanged lines among them.
+    """
+    old = present if os.path.exists(present) else os.devnull
+    command = ["diff", "-a", "-u", "-L", present, "-L", f"{present} (new)", "--", old, new]
     try:
-        with open(path, encoding="utf-8", errors="replace", newline="") as file:
-            return file.read().splitlines(keepends=True)
-    except FileNotFoundError:
-        return []
+        done = subprocess.run(
+            command, check=False, capture_output=True, env=os.environ | {"LC_ALL": "C"}
+        )
+    except OSError as error:
+        raise CallerError(f"-diff cannot run the program diff: {error.strerror}") from None
+    if done.returncode not in (0, 1):
+        reason = done.stderr.decode(errors="replace").strip() or f"status {done.returncode}"
+        raise CallerError(f"-diff cannot compare {present}: {reason}")
+    return escape_controls(done.stdout.decode(errors="replace"))
 
 
 def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
