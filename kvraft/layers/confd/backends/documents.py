@@ -11,6 +11,7 @@ import math
 import os
 import threading
 import time
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -74,6 +75,27 @@ def parse(path: str, data: bytes) -> dict[str, str]:
     return found
 
 
+class _Document:
+    """The keys of one version of a file, or the reason why it has none."""
+
+    def __init__(self, path: str, data: bytes) -> None:
+        self.data = data
+        self.problem = ""
+        self._values: dict[str, str] = {}
+        try:
+            self._values = parse(path, data)
+        except BackendError as error:
+            self.problem = str(error)
+        self._keys = sorted(self._values)
+
+    def starting_with(self, prefix: str) -> Iterator[tuple[str, str]]:
+        for index in range(bisect_left(self._keys, prefix), len(self._keys)):
+            key = self._keys[index]
+            if not key.startswith(prefix):
+                return
+            yield key, self._values[key]
+
+
 class Documents:
     """The backend `file`: files, and the files in directories whose names match a pattern."""
 
@@ -81,23 +103,25 @@ class Documents:
         self._paths = paths
         self._pattern = pattern
         self._closed = threading.Event()
+        # The watchers of all resources wake at the same change, and only one of them should parse.
+        self._mutex = threading.Lock()
+        self._parsed: dict[str, _Document] = {}
 
     def read(self, wanted: Sequence[str]) -> Listing:
         return self.snapshot(wanted)(wanted)
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
-        values: dict[str, str] = {}
-        for path in self._files():
-            try:
-                with open(path, "rb") as file:
-                    data = file.read()
-            except OSError as error:
-                raise BackendError(f"{path}: {error.strerror or error}") from None
-            values.update(parse(path, data))
+        with self._mutex:
+            paths = self._files()
+            self._parsed = {path: self._parsed[path] for path in self._parsed.keys() & paths}
+            documents = [self._load(path) for path in paths]
 
         def read(keys: Sequence[str]) -> Listing:
-            starts = tuple(keys)
-            return Listing({key: value for key, value in values.items() if key.startswith(starts)})
+            values: dict[str, str] = {}
+            for document in documents:
+                for key in keys:
+                    values.update(document.starting_with(key))
+            return Listing(values)
 
         return read
 
@@ -122,6 +146,21 @@ class Documents:
 
     def close(self) -> None:
         self._closed.set()
+
+    def _load(self, path: str) -> _Document:
+        """Read a file, and parse it if it has changed. Raises BackendError."""
+        try:
+            with open(path, "rb") as file:
+                data = file.read()
+        except OSError as error:
+            raise BackendError(f"{path}: {error.strerror or error}") from None
+        # Compare the content, because a file can change and keep its size and its time.
+        document = self._parsed.get(path)
+        if document is None or document.data != data:
+            document = self._parsed[path] = _Document(path, data)
+        if document.problem:
+            raise BackendError(document.problem)
+        return document
 
     def _files(self) -> list[str]:
         found = []
