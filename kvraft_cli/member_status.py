@@ -272,7 +272,7 @@ def _observer_rows(member: MemberRow, room: int | None) -> list[MemberRow]:
         MemberRow(
             name="  " * min(each["level"], MAX_INDENT_LEVEL) + one_line(each["name"]),
             url=" ".join(each["clientURLs"]),
-            state="observer",
+            state="unresponsive" if each.get("unresponsive") else "observer",
             lag=None if member.lag is None else member.lag + each["behind"],
             watchers=each["watchers"],
         )

@@ -182,6 +182,13 @@ def test_observers_are_indented_below_their_source():
     assert [len(member["observers"]) for member in members] == [3, 0]
 
 
+def test_frozen_observer_is_shown_as_unresponsive():
+    member = source("a", [1, 1])
+    member.observer_stats["observers"][1]["unresponsive"] = True
+    rows = with_observers(build_rows([member], {}))
+    assert [row.state for row in rows[1:]] == ["observer", "unresponsive"]
+
+
 def test_observer_rows_are_collapsed_so_that_all_members_fit():
     rows = build_rows([source("a", [1] * 200, more=7), source("b", [1, 1]), kvraft_sample("c")], {})
     assert len(with_observers(rows)) == 3 + 200 + 1 + 2
