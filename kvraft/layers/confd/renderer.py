@@ -19,7 +19,7 @@ import socket
 import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from kvraft.errors import CallerError
@@ -57,9 +57,12 @@ class Renderer:
 
         Raises RenderingError, TemplateError. Blocks while it looks up names, if the template does.
         """
-        if self._compiled is None:
-            self._compiled = _compile(self._path, self._keys)
-        return to_bytes(self._compiled(names))
+        # The new error must not refer to the MemoryError, whose traceback holds the large values.
+        with suppress(MemoryError):
+            if self._compiled is None:
+                self._compiled = _compile(self._path, self._keys)
+            return to_bytes(self._compiled(names))
+        raise RenderingError(f"template: {posixpath.basename(self._path)}: out of memory")
 
 
 def _compile(path: str, visible_keys: Keys) -> _Compiled:
@@ -123,6 +126,8 @@ def _jinja_errors(name: str) -> Iterator[None]:
     except UnicodeDecodeError as error:
         reason = "an included template is not valid UTF-8; save it as UTF-8"
         raise RenderingError(f"template: {name}:{_template_line(error)}: {reason}") from None
+    except MemoryError:
+        raise
     except Exception as error:  # a template can raise any exception
         raise RenderingError(f"template: {name}:{_template_line(error)}: {error}") from None
 

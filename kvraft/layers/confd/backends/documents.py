@@ -30,9 +30,12 @@ from kvraft.lib.files import PosixFiles
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
+from kvraft.lib.input_file import read_file
 
 # Files are polled for changes at this interval, because some container mounts deliver no events.
 FILE_POLL_S: Final = 1.0
+# A file is parsed whole. This allows 250 bytes for each of a million key-value pairs.
+MAX_FILE_BYTES: Final = 256 << 20
 # The number of keys and values in a YAML file is limited, because aliases can expand a small file
 # enormously. The limit allows about a million key-value pairs.
 MAX_FILE_VALUES: Final = 2_000_000
@@ -150,14 +153,15 @@ class Documents:
     def _load(self, path: str) -> _Document:
         """Read a file, and parse it if it has changed. Raises BackendError."""
         try:
-            with open(path, "rb") as file:
-                data = file.read()
+            data = read_file(path, MAX_FILE_BYTES)
+            # Compare the content, because a file can change and keep its size and its time.
+            document = self._parsed.get(path)
+            if document is None or document.data != data:
+                document = self._parsed[path] = _Document(path, data)
         except OSError as error:
             raise BackendError(f"{path}: {error.strerror or error}") from None
-        # Compare the content, because a file can change and keep its size and its time.
-        document = self._parsed.get(path)
-        if document is None or document.data != data:
-            document = self._parsed[path] = _Document(path, data)
+        except MemoryError:
+            raise BackendError(f"{path}: out of memory") from None
         if document.problem:
             raise BackendError(document.problem)
         return document
