@@ -146,6 +146,8 @@ def take_screenshots() -> None:
         page.goto(f"{cluster.urls[0]}/ui/#/config/shop/limits")
         page.get_by_text("Earlier values").click()
         page.get_by_role("button", name="Diff").click()
+        page.get_by_text("The list begins").wait_for()
+        page.get_by_text("follower (this member)").wait_for()
         page.screenshot(path=DOCS / "web-ui-keys.png")
         page.goto(f"{cluster.urls[0]}/ui/#/services/web/")
         page.get_by_role("link", name="Overview").click()
