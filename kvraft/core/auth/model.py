@@ -401,39 +401,3 @@ def user_record_json(user: User) -> bytes:
 def changed_user_json(user: User) -> bytes:
     """Encode the response to a change of a user, with its roles by name."""
     return b'{"user":%b,"roles":%b}' % (_text_json(user.name), _names_json(user.roles))
-
-
-def user_json(user: User, roles: list[Role]) -> bytes:
-    """Encode a user for clients, with the full documents of its roles."""
-    if not roles:
-        return b'{"user":%b}' % _text_json(user.name)
-    return b'{"user":%b,"roles":[%b]}' % (_text_json(user.name), b",".join(map(role_json, roles)))
-
-
-def users_document(records: Mapping[bytes, bytes]) -> bytes:
-    """The document of all users; roles that do not exist are left out."""
-    roles = {role.name: role for role in _stored_roles(records)}
-    documents = []
-    for key in sorted(records):
-        if key.startswith(USERS):
-            name = key[len(USERS) :].decode("utf-8", "surrogateescape")
-            user = stored_user(name, records[key])
-            if user is not None:
-                known = [roles[role] for role in user.roles or () if role in roles]
-                documents.append(user_json(user, known))
-    return b'{"users":%b}' % (b"[%b]" % b",".join(documents) if documents else b"null")
-
-
-def roles_document(records: Mapping[bytes, bytes]) -> bytes:
-    roles = {role_record(role.name): role_json(role) for role in _stored_roles(records)}
-    return b'{"roles":[%b]}' % b",".join(document for _, document in sorted(roles.items()))
-
-
-def _stored_roles(records: Mapping[bytes, bytes]) -> list[Role]:
-    roles = [ROOT_ROLE]
-    for key, record in records.items():
-        if key.startswith(ROLES):
-            role = stored_role(key[len(ROLES) :].decode("utf-8", "surrogateescape"), record)
-            if role is not None and role.name != ROOT:
-                roles.append(role)
-    return roles

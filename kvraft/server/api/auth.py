@@ -7,27 +7,28 @@ the client's root role, the body (etcd-2.3.8.md, sections 22.1, 22.3, 22.4 and 2
 from __future__ import annotations
 
 import logging
-from asyncio import AbstractEventLoop
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from kvraft.core.auth import model
+from kvraft.core.auth.listing import END, Listing
 from kvraft.core.auth.model import AuthError, Role, User
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api.access import BUSY, AccessControl
-from kvraft.server.api.auth_store import Busy, Problem
+from kvraft.server.api.auth_store import MAX_AUTH_BYTES, Busy, Problem, size_bytes
 from kvraft.server.api.errors import failure_text
+from kvraft.server.api.limits import LISTING_COST_US
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.service import Service
+from kvraft.server.api.streams import SlicedResponse
+from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.response import JSON
 from kvraft.server.http.router import Router, reject_method
 
 # This limits the body of a request for a user or role. Parsing that much takes about 2 ms.
 MAX_AUTH_BODY_BYTES: Final = 256 << 10
-# If the store has more internal records than this, the list of users or roles is built in a thread.
-# A list of this many takes 3 ms to build.
-AUTH_INLINE_RECORDS: Final = 500
 
 PATH: Final = b"/v2/auth"
 NOT_CAPABLE: Final = "Not capable of accessing auth feature during rolling upgrades."
@@ -42,13 +43,12 @@ ServeOne = Callable[[MemberConnection, str], None]
 class AuthRoutes:
     """Serves `/v2/auth/enable`, `/v2/auth/users` and `/v2/auth/roles`."""
 
-    __slots__ = ("_access", "_auth", "_loop", "_service")
+    __slots__ = ("_access", "_auth", "_service")
 
-    def __init__(self, service: Service, access: AccessControl, loop: AbstractEventLoop) -> None:
+    def __init__(self, service: Service, access: AccessControl) -> None:
         self._service = service
         self._access = access
         self._auth = access.auth
-        self._loop = loop
 
     # --- the order of checks ------------------------------------------------------------
 
@@ -125,48 +125,37 @@ class AuthRoutes:
         self._respond(exchange, 200, document)
 
     def _list_users(self, exchange: MemberConnection) -> None:
-        self._show_list(exchange, model.users_document)
+        records = self._auth.records()
+        self._respond_in_slices(exchange, Listing(records).users(), records)
 
     def _list_roles(self, exchange: MemberConnection) -> None:
-        self._show_list(exchange, model.roles_document)
-
-    def _show_list(
-        self, exchange: MemberConnection, document: Callable[[Mapping[bytes, bytes]], bytes]
-    ) -> None:
         records = self._auth.records()
-        if len(records) <= AUTH_INLINE_RECORDS:
-            self._respond(exchange, 200, document(records) + b"\n")
-            return
-        future = self._loop.run_in_executor(None, document, records)
-        future.add_done_callback(
-            lambda future: self._respond(exchange, 200, future.result() + b"\n")
-        )
+        self._respond_in_slices(exchange, Listing(records).roles(), records)
 
     def _get_user(self, exchange: MemberConnection, name: str) -> None:
         user = self._auth.user(name)
         if user is None:
             self._reject(exchange, 404, f"auth: User {name} does not exist.")
             return
-        try:
-            roles = [self._existing_role(role) for role in user.roles or ()]
-        except AuthError as error:
-            self._reject(exchange, error.status, error.text)
-        else:
-            self._respond(exchange, 200, model.user_json(user, roles) + b"\n")
+        records: dict[bytes, bytes] = {}
+        for role in user.roles or ():
+            record = model.role_record(role)
+            if value := self._service.store.get_record(record):
+                records[record] = value
+            elif role != model.ROOT:
+                self._reject_missing_role(exchange, role)
+                return
+        self._respond_in_slices(exchange, Listing(records).user(user), records)
 
     def _get_role(self, exchange: MemberConnection, name: str) -> None:
-        try:
-            role = self._existing_role(name)
-        except AuthError as error:
-            self._reject(exchange, error.status, error.text)
+        role = self._auth.role(name)
+        if role is None:
+            self._reject_missing_role(exchange, name)
         else:
             self._respond(exchange, 200, model.role_json(role) + b"\n")
 
-    def _existing_role(self, name: str) -> Role:
-        role = self._auth.role(name)
-        if role is None:
-            raise AuthError(404, f"auth: Role {name} does not exist.")
-        return role
+    def _reject_missing_role(self, exchange: MemberConnection, name: str) -> None:
+        self._reject(exchange, 404, f"auth: Role {name} does not exist.")
 
     # --- changing -----------------------------------------------------------------------
 
@@ -231,6 +220,22 @@ class AuthRoutes:
     def _respond(self, exchange: MemberConnection, status: int, body: bytes) -> None:
         exchange.respond(status, JSON + exchange.client_port.cluster_header, body)
 
+    def _respond_in_slices(
+        self, exchange: MemberConnection, slices: Iterator[bytes], records: Mapping[bytes, bytes]
+    ) -> None:
+        """A document of one slice is an ordinary response, which may have a Content-Length."""
+        first = next(slices)
+        if first.endswith(END):
+            self._respond(exchange, 200, first)
+            return
+        exchange.port.budget.spend(LISTING_COST_US)
+        # The response keeps its records alive if they change. Those beyond the limit do not count,
+        # or a small member could not list them to a slow client.
+        memory = Reservation(exchange.port.response_buffers)
+        memory.add(min(size_bytes(records), MAX_AUTH_BYTES))
+        stream = SlicedResponse(exchange, 200, chain((first,), slices), memory.close)
+        exchange.respond_with_stream(JSON + exchange.client_port.cluster_header, stream)
+
 
 def _creates_only(exchange: MemberConnection) -> bool:
     """Whether a PUT must not change an existing user: `If-None-Match: *`.
@@ -250,12 +255,9 @@ def _limited_body(exchange: MemberConnection) -> bytes:
 
 
 def add_auth_routes(
-    router: Router[MemberConnection],
-    service: Service,
-    access: AccessControl,
-    loop: AbstractEventLoop,
+    router: Router[MemberConnection], service: Service, access: AccessControl
 ) -> None:
-    routes = AuthRoutes(service, access, loop)
+    routes = AuthRoutes(service, access)
     enable, users, roles = (
         partial(routes.when_capable, serve) for serve in (routes.enable, routes.users, routes.roles)
     )

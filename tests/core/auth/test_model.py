@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.core.auth import model
+from kvraft.core.auth.listing import Listing
 from kvraft.core.auth.model import Access, AuthError, Role, User
 
 HASH = "$2a$10$new"
@@ -385,19 +386,19 @@ def test_unreadable_records_are_treated_as_missing() -> None:
 
 def test_lists_are_sorted_and_expand_roles() -> None:
     records = {b"/0/version": b"2.3.0", b"/2": b"", b"/2/users": b"", b"/2/enabled": b"true"}
-    assert model.users_document(records) == b'{"users":null}'
+    assert b"".join(Listing(records).users()) == b'{"users":null}\n'
     root = b'{"role":"root","permissions":{"kv":{"read":["/*"],"write":["/*"]}}}'
-    assert model.roles_document(records) == b'{"roles":[%b]}' % root
+    assert b"".join(Listing(records).roles()) == b'{"roles":[%b]}\n' % root
     role = Role("r", Access(("/a<",), None))
     for user in (User("b", "h", ("gone", "r")), User("a", "h", None), User("root", "h", ())):
         records[model.user_record(user.name)] = model.user_record_json(user)
     for name in ("r", "\xe9", "z"):
         records[model.role_record(name)] = model.role_json(role._replace(name=name))
     shown = rb'{"role":"r","permissions":{"kv":{"read":["/a\u003c"],"write":null}}}'
-    assert model.users_document(records) == (
-        b'{"users":[{"user":"a"},{"user":"b","roles":[%b]},{"user":"root","roles":[%b]}]}'
+    assert b"".join(Listing(records).users()) == (
+        b'{"users":[{"user":"a"},{"user":"b","roles":[%b]},{"user":"root","roles":[%b]}]}\n'
     ) % (shown, root)
-    names = [role["role"] for role in json.loads(model.roles_document(records))["roles"]]
+    names = [role["role"] for role in json.loads(b"".join(Listing(records).roles()))["roles"]]
     assert names == ["r", "root", "z", "\xe9"]
 
 

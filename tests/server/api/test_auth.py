@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api import password as passwords_module
-from kvraft.server.api.auth import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
+from kvraft.server.api.auth import MAX_AUTH_BODY_BYTES
 from tests.server.api.protected import INSUFFICIENT, ROOT, basic, protect, put_role, put_user
 from tests.server.api.wire import Wire
 
@@ -167,17 +167,6 @@ def test_full_password_queue_returns_503(wire, monkeypatch):
     assert key.status == 503
     assert json.loads(key.body)["errorCode"] == 300
     assert wire.request(b"GET", b"/v2/auth/users").status == 401
-
-
-def test_long_lists_are_rendered_in_a_thread(wire, send):
-    for number in range(AUTH_INLINE_RECORDS + 1):
-        put_user(wire.service, f"u{number}", "root")
-    client = wire.client()
-    client.send(b"GET /v2/auth/users HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert client.take() == b""
-    wire.loop.run()
-    assert client.take().count(b'"user":') == AUTH_INLINE_RECORDS + 1
-    assert len(json.loads(send("GET", "/roles").body)["roles"]) == 1
 
 
 def test_each_user_with_the_role_root_is_an_administrator(wire, send):
