@@ -10,6 +10,7 @@ one finds all on the next attempt, so callers retry before they report corruptio
 from __future__ import annotations
 
 import posixpath
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -99,12 +100,18 @@ def _plan_recovery(files: Files, paths: Paths, evict: bool) -> recover.RecoveryP
 def _check_earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:
     """Describe any corruption in the segments that a start no longer reads."""
     names = recover.consecutive_segments(segment_names(files.list_dir(wal_dir)))
+    # A running member may have begun another segment since the plan was made.
+    names = [name for name in names if name <= plan.last.name]
     index = plan.snapshot.index if plan.snapshot is not None else 0
     problems: list[str] = []
     previous: recover.Segment | None = None
     for name in names[: recover.first_needed_segment(names, index) + 1]:
+        parts = (
+            [plan.last] if name == plan.last.name else recover.read_in_parts(files, wal_dir, name)
+        )
         try:
-            segment = recover.read_segment(files, wal_dir, name)
+            # Only the last part is kept: it has the segment's final chain value.
+            (segment,) = deque(parts, maxlen=1)
         except (Corrupt, ForeignData) as error:
             what = error.reason if isinstance(error, Corrupt) else "not a kvraft log"
             path = f"{wal_dir}/{name.file_name()}"

@@ -114,7 +114,8 @@ def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirS
 
     Raises Corrupt, ForeignData or DiskFailed.
     """
-    return retry_on_corruption(partial(_open_directory, files, data_dir, wal_dir))
+    read = partial(datadir_status.read, files, data_dir, wal_dir, evict=True)
+    return retry_on_corruption(lambda: load_state(files, data_dir, wal_dir, read()))
 
 
 def apply_uncertain_entries(state: DataDirState) -> None:
@@ -222,8 +223,10 @@ def retry_on_corruption(attempt: Callable[[], T]) -> T:
     raise AssertionError("unreachable")
 
 
-def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
-    recovered = datadir_status.read(files, data_dir, wal_dir, evict=True)
+def load_state(
+    files: Files, data_dir: str, wal_dir: str | None, recovered: Recovered
+) -> DataDirState:
+    """As `open_directory`, for a log that has been read already, and without a retry."""
     log_reader = partial(datadir_status.log_reader, files, data_dir, wal_dir)
     store = Store()
     if recovered.snapshot is not None:
