@@ -77,3 +77,20 @@ def test_delete_shows_a_changed_value_and_asks_again(page, cluster):
     expect(page.get_by_role("dialog")).to_contain_text("has changed the value to: theirs")
     click(page, "Delete")
     expect(page.locator("#details")).to_contain_text("This key does not exist.")
+
+
+def test_a_dialog_takes_no_text_while_its_action_runs(page, cluster):
+    cluster.client().set("/a", "taken")
+    go_to(page, "/")
+    click(page, "New key")
+    name, area = page.get_by_label("Name in"), page.get_by_role("textbox", name="Value")
+    name.fill("a")
+    area.fill("first")
+    with hold(page, "PUT", "Create"):
+        area.press("x")
+        assert area.input_value() == "first"
+        expect(name).not_to_be_editable()
+    expect(page.get_by_role("dialog")).to_contain_text("already exists")
+    name.fill("b")
+    click(page, "Create")
+    expect(page.locator("#value")).to_have_text("first")

@@ -1,6 +1,6 @@
 // Modal dialogs. A dialog stays open, and keeps its input, until its action succeeds.
 
-import { credentials } from "./api.js";
+import { credentials, dropCredentials, userName } from "./api.js";
 import { buttonRow, field, h, inOrder, submitOnCtrlEnter } from "./dom.js";
 import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
@@ -29,11 +29,18 @@ export function showDialog(
     const closed = new AbortController();
     let running = null;
     let result = null;
+    // The action has taken the fields, so a later change to them would be lost.
+    const lockFields = (isLocked) => {
+      for (const input of form.querySelectorAll("input, textarea")) {
+        input[input.type === "checkbox" ? "disabled" : "readOnly"] = isLocked;
+      }
+    };
     const submit = async (event) => {
       event.preventDefault();
       if (running) return;
       report("");
       const fields = Object.fromEntries(new FormData(form));
+      lockFields(true);
       running = withLogin(() => (dialog.open ? act(fields, report, closed.signal) : null));
       try {
         result = await running;
@@ -42,6 +49,7 @@ export function showDialog(
         report(error.message, "bad");
       }
       running = null;
+      lockFields(false);
     };
     const cancel = async (event) => {
       event.preventDefault();
@@ -107,6 +115,7 @@ export function login(api) {
   ];
   const act = async (user) => {
     if (!(await { v2, v3 }[api].checkLogin(user))) throw new Error("Wrong user name or password.");
+    if (user.name !== userName()) dropCredentials();
     credentials[api] = user;
     return user;
   };
