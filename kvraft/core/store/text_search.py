@@ -34,6 +34,12 @@ class TextSearch:
         return self._search(self._fold(piece)) is not None
 
     def _fold(self, data: bytes) -> bytes:
-        if self._is_ascii or data.isascii():
+        if data.isascii():
             return data.lower()
-        return data.decode("utf-8", "surrogateescape").casefold().encode("utf-8", "surrogateescape")
+        folded = data.lower() if self._is_ascii else _casefold(data)
+        # Unicode folds the Turkish capital to an `i` with a second dot, which nobody types.
+        return folded.replace("i\u0307".encode(), b"i").replace("İ".encode(), b"i")
+
+
+def _casefold(data: bytes) -> bytes:
+    return data.decode("utf-8", "surrogateescape").casefold().encode("utf-8", "surrogateescape")

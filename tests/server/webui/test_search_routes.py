@@ -38,3 +38,11 @@ def test_a_match_may_cross_the_end_of_a_piece(before_end):
 def test_a_byte_that_is_not_utf8_matches_only_itself():
     search = TextSearch(b"\xc9")
     assert [search.matches(data) for data in (b"a\xc9b", b"\xe9", b"\xff")] == [True, False, False]
+
+
+@pytest.mark.parametrize("text", ["istanbul", "ISTANBUL", "İstanbul"])
+def test_a_dotted_capital_i_matches_a_plain_i(text):
+    search = TextSearch(text.encode())
+    assert all(
+        search.matches(name.encode()) for name in ("İstanbul", "İstanbul".lower(), "istanbul")
+    )
