@@ -60,3 +60,53 @@ def test_all_v3_values_from_before_a_deletion_can_be_reached(page, cluster):
     click(page, "Show older values")
     version(page, "value 0").get_by_text("Restore").click()
     expect(page.locator("#value")).to_have_text("value 0")
+
+
+def write_others(url, count):
+    """Push the earlier changes out of the page's list of changes."""
+    puts = [{"request_put": {"key": b64(f"other/{number}")}} for number in range(100)]
+    for _ in range(count // len(puts)):
+        call(url, "v3/kv/txn", success=puts)
+
+
+@with_v3
+def test_a_compaction_ends_the_open_list_with_its_line(page, cluster):
+    (url,) = cluster.urls
+    for number in range(25):
+        put(url, "a", f"value {number}")
+    for _ in range(101):  # the list of changes no longer has the key
+        put(url, "other", "")
+    go_to(page, "!v3:a")
+    page.get_by_text("Earlier values (19+)").click()
+    call(url, "v3/kv/compaction", revision=25)
+    click(page, "Show older values")
+    expect(page.locator("details")).to_contain_text("A compaction has discarded older values.")
+    expect(page.locator("details li")).to_have_count(19)
+
+
+@with_v3
+@pytest.mark.parametrize("is_open", [False, True])
+def test_changes_that_the_page_has_dropped_leave_no_gap(page, cluster, is_open):
+    (url,) = cluster.urls
+    for number in range(2):
+        put(url, "a", str(number))
+    go_to(page, "!v3:a")
+    summary, rows = page.locator("summary"), page.locator("details li code, details li .hint")
+    expect(summary).to_have_text("Earlier values (1)")
+    if is_open:
+        summary.click()
+    for number in range(2, 61):
+        if number == 30:
+            call(url, "v3/kv/deleterange", key=b64("a"))
+        put(url, "a", str(number))
+    write_others(url, 1000)
+    put(url, "a", "last")
+    expect(page.locator("#value")).to_have_text("last")
+    (page.get_by_text("+ newer") if is_open else summary).click()
+    expected = [*map(str, range(60, 29, -1)), "deleted", *map(str, range(29, -1, -1))]
+    expect(rows.first).to_have_text("60")
+    while (shown := rows.all_inner_texts()) != expected:
+        assert shown == expected[: len(shown)]
+        click(page, "Show older values")
+        expect(rows).not_to_have_count(len(shown))
+    expect(page.locator("details > .hint")).to_have_count(0)

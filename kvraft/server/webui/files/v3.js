@@ -194,9 +194,8 @@ export async function revisions(path, before) {
           error.code === OUT_OF_RANGE ? null : Promise.reject(error),
         );
   const nodes = await Promise.all(rows.map(readVersion));
-  const isCompacted =
-    nodes.includes(null) || (complete && rows.length > 0 && nodes.at(-1).version !== 1n);
-  return { nodes: nodes.filter(Boolean), hasMore: !complete && !isCompacted, isCompacted };
+  const lost = nodes.indexOf(null);
+  return lost < 0 ? { nodes, hasMore: !complete } : { nodes: nodes.slice(0, lost) };
 }
 
 /** A key in a response of v3.py. */
