@@ -17,6 +17,7 @@ from kvraft.server.http.response import V3_PREFIXES
 from kvraft.server.proxy.forwarder import SAFE_METHODS, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
+from kvraft.server.webui.modes import CLUSTER_PATH
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
@@ -34,6 +35,7 @@ OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5
 # healthy observer is usually less stale.
 REPORTED_STALENESS_S: Final = 1
 
+_BEHIND_HEADER: Final = b"X-Kvraft-Behind: %d\r\n"
 _KEYS_PATH: Final = b"/v2/keys"
 _LOCAL_PATHS: Final = frozenset((b"/health", b"/metrics"))
 _PROBE_PREFIXES: Final = (b"/livez", b"/readyz")
@@ -105,7 +107,7 @@ class ObserverUpstream:
     def age_header(self) -> bytes:
         """Return the header `X-Kvraft-Behind`; empty while the staleness is negligible."""
         behind_s = self._state.staleness_s()
-        return b"X-Kvraft-Behind: %d\r\n" % behind_s if behind_s > REPORTED_STALENESS_S else b""
+        return _BEHIND_HEADER % behind_s if behind_s > REPORTED_STALENESS_S else b""
 
 
 def _is_read(exchange: Exchange) -> bool:
@@ -140,6 +142,9 @@ class _ReadYourWritesForwarding(ForwardedRequest):
     def on_headers(
         self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
+        if self._exchange.path == CLUSTER_PATH and not self._state.is_healthy():
+            # The web UI gets its status from a member, but its keys from this copy.
+            headers += _BEHIND_HEADER % self._state.staleness_s()
         response = partial(super().on_headers, status, headers, has_length, body, complete)
         raft_index, key_index = _find_raft_index(headers), _find_etcd_index(headers)
         has_index = raft_index is not None or key_index is not None

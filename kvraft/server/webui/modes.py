@@ -13,3 +13,5 @@ MODES: Final = (OFF, READ, EDIT)
 ENTRY_PATHS: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
 # A proxy that does not allow edits adds this header, so that the member serves a read-only web UI.
 READ_ONLY_HEADER: Final = b"x-kvraft-ui-read-only"
+# The status of the members. An unhealthy observer adds `X-Kvraft-Behind` when it forwards this.
+CLUSTER_PATH: Final = b"/ui/cluster"

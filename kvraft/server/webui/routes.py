@@ -22,7 +22,7 @@ from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import HTML, NOT_FOUND
-from kvraft.server.webui.modes import ENTRY_PATHS, OFF, READ, READ_ONLY_HEADER
+from kvraft.server.webui.modes import CLUSTER_PATH, ENTRY_PATHS, OFF, READ, READ_ONLY_HEADER
 
 if TYPE_CHECKING:
     from kvraft.server.running_member import RunningMember
@@ -42,7 +42,6 @@ LONG_PREVIEW_BYTES: Final = 128
 
 
 NAMES: Final = WEB_UI_PATH + b"names/"
-CLUSTER: Final = WEB_UI_PATH + b"cluster"
 LOGIN: Final = WEB_UI_PATH + b"login"
 _INDEX: Final = "index.html"
 _CONTENT_TYPES: Final = {
@@ -84,7 +83,7 @@ class MemberRoutes:
         running.member.report = self._report
         if running.config.ui != OFF:
             router = running.client_port.router
-            router.add(CLUSTER, (b"GET",), self._serve_cluster)
+            router.add(CLUSTER_PATH, (b"GET",), self._serve_cluster)
             if running.v3 is not None:
                 router.add(V3_READ_ONLY_PREFIX + b"ui/", (), partial(_serve_v3, running.v3))
 

@@ -1,6 +1,7 @@
 // Polls the status of the cluster (see cluster.py), and draws the status bar.
 
-import { getJson, sleep } from "./api.js";
+import { request, sleep } from "./api.js";
+import { parseJson } from "./bytes.js";
 import { byId, canEdit, count, h, icon, render, shortened, strong, withCode } from "./dom.js";
 
 const POLL_MS = 400; // so that a crash shows within a second
@@ -9,6 +10,7 @@ const TIMEOUT_MS = 8000; // a busy member is not a lost one
 const MAX_LAG = 1000; // entries; under load, a healthy replica is a batch or two behind
 const MISSING_MS = 300000; // for which an observer that has disconnected is still shown
 const UNKNOWN = ["", "state unknown"];
+const STALE = "This observer is out of sync with the cluster: the data on this page is stale.";
 
 const seenObservers = new Map(); // by name and URLs: {observer, source: a member's ID, time}
 
@@ -24,6 +26,13 @@ function lagState(behind) {
 
 const observerState = ({ unresponsive, behind }) =>
   unresponsive ? ["bad", "unresponsive"] : lagState(behind);
+
+/** The status is a member's. An observer in between marks it while its own `/health` fails. */
+async function readStatus() {
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  const response = await request("GET", "/ui/cluster", { user: null, signal });
+  return { ...parseJson(await response.text()), isStale: response.headers.has("X-Kvraft-Behind") };
+}
 
 /**
  * Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the
@@ -42,10 +51,7 @@ export async function pollCluster(onStatus) {
       fault ??= "unresponsive";
       show();
     }, SLOW_MS);
-    const fresh = await getJson("/ui/cluster", {
-      user: null,
-      signal: AbortSignal.timeout(TIMEOUT_MS),
-    }).catch(() => null);
+    const fresh = await readStatus().catch(() => null);
     clearTimeout(timer);
     [body, fault] = fresh ? [fresh, null] : [body, "unreachable"];
     show();
@@ -91,6 +97,7 @@ function interpret(body, ownFault) {
     observerCount,
     term: raft?.term,
     isConnected,
+    isStale: isConnected && body.isStale,
     ...(isConnected && { outage, quotaAlarm }),
   };
 }
@@ -154,7 +161,8 @@ function replicationState(member, leader) {
   return lagState(raft.commit - progress.match);
 }
 
-function drawStatusBar({ members, self, local, leader, term, outage, quotaAlarm, isConnected }) {
+function drawStatusBar(status) {
+  const { members, self, local, leader, term, outage, quotaAlarm, isConnected, isStale } = status;
   const summary = [count(members.length, "member")];
   if (isConnected) summary.push(leader ? `leader ${leader.name}` : "no leader", `term ${term}`);
   const item = (member) => {
@@ -168,17 +176,23 @@ function drawStatusBar({ members, self, local, leader, term, outage, quotaAlarm,
   render(
     byId("cluster"),
     strong(summary.join(", ")),
-    h("ul", null, members.map(item)),
+    h(
+      "ul",
+      null,
+      isStale && h("li", { class: "bad" }, "this observer is stale"),
+      members.map(item),
+    ),
     elected ? h("span", null, `elected ${new Date(1000 * elected.time).toLocaleString()}`) : null,
     canEdit ? null : h("span", null, "read-only: --ui=edit enables editing"),
   );
-  const alarm = outage || quotaAlarm;
+  const fault = [outage, isStale && STALE].filter(Boolean).join(" ");
+  const alarm = fault || quotaAlarm;
   render(
     byId("alarm"),
     alarm
       ? h(
           "p",
-          { role: "alert", class: `banner ${outage ? "bad" : "warn"}` },
+          { role: "alert", class: `banner ${fault ? "bad" : "warn"}` },
           icon("alert"),
           withCode(alarm),
         )

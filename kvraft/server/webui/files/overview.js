@@ -255,7 +255,7 @@ function expiryAlarm({ name, report }) {
   return ["warn", name, `${subject} expires within ${days}; renew it`];
 }
 
-function alarmsOf({ members, self, quotaAlarm }) {
+function alarmsOf({ members, self, quotaAlarm, isStale }) {
   const full = Object.entries(self?.report.memory ?? {}).filter(
     ([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota,
   );
@@ -264,6 +264,7 @@ function alarmsOf({ members, self, quotaAlarm }) {
     .filter(isUnwell)
     .map(({ name, state }) => ["warn", name, `observer ${state}`]);
   return [
+    ...(isStale ? [["bad", "This observer", "serves stale data; check its log and network"]] : []),
     ...members.filter(isUnwell).map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
     ...members.filter(expiresSoon).map(expiryAlarm),
     ...observers,

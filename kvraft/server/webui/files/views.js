@@ -96,8 +96,9 @@ export class Views {
   /** Take the latest status of the cluster, which lists its observers. */
   setStatus(status) {
     this.#status = status;
-    // A member without a quorum serves old keys, and they do not expire.
-    byId("table").classList.toggle("unconfirmed", !status.isConnected || Boolean(status.outage));
+    // A stale observer or a member without a quorum serves old keys, and they do not expire.
+    const isConfirmed = status.isConnected && !status.outage && !status.isStale;
+    byId("table").classList.toggle("unconfirmed", !isConfirmed);
     if (this.#name === "observers") this.refresh();
     else this.#count("observers");
   }

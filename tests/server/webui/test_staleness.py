@@ -1,0 +1,47 @@
+"""What the web UI shows while an observer is cut off, or the cluster has no quorum."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from kvraft.client.loopthread import Portal
+from kvraft.testing.control import AsyncCluster
+from tests.server.webui.conftest import go_to, visit
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+@pytest.fixture
+def patchable():
+    """A cluster in this process, where `monkeypatch` reaches it, and the portal to its loop."""
+    cluster = AsyncCluster(1, ui="read")
+    with closing(Portal()) as portal:
+        portal.on_close(cluster.close)
+        portal.call(cluster.start)
+        yield cluster, portal
+
+
+def test_a_page_at_an_observer_without_a_source_is_marked_stale(context, patchable, monkeypatch):
+    cluster, portal = patchable
+    with context.new_page() as page:
+        visit(page, cluster.url(portal.call(cluster.add_observer)))
+        health = page.get_by_role("heading", level=1)
+        expect(health).to_contain_text("Healthy")
+        with monkeypatch.context() as patch:
+            # The observer loses the peer URL, but still forwards to the client URL.
+            patch.setattr("kvraft.testing.observer._observer_url", lambda _: "")
+            portal.call(cluster.heal)
+            expect(page.locator(".alarms")).to_contain_text("serves stale data")
+            expect(health).to_contain_text("Degraded")
+            expect(page.locator("#cluster .bad")).to_have_text("this observer is stale")
+            for view in ("/", "!locks"):
+                go_to(page, view)
+                expect(page.locator("#alarm")).to_contain_text("the data on this page is stale")
+            expect(page.locator("#table")).to_have_class("unconfirmed")
+        portal.call(cluster.heal)
+        expect(page.locator("#alarm")).to_be_empty()
+        expect(page.locator("#table")).to_have_class("")
+        expect(page.locator("#cluster .bad")).to_have_count(0)
