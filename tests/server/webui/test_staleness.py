@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.client.loopthread import Portal
 from kvraft.testing.control import AsyncCluster
-from tests.server.webui.conftest import go_to, visit
+from tests.server.webui.conftest import go_to, three_members, visit
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
@@ -45,3 +45,30 @@ def test_a_page_at_an_observer_without_a_source_is_marked_stale(context, patchab
         expect(page.locator("#alarm")).to_be_empty()
         expect(page.locator("#table")).to_have_class("")
         expect(page.locator("#cluster .bad")).to_have_count(0)
+
+
+@three_members
+def test_observers_keep_their_state_and_count_without_a_quorum(page):
+    about = {"level": 1, "clientURLs": [], "behind": 0, "watchers": 0, "clients": 0}
+    listed = [{**about, "name": "a"}, {**about, "name": "b", "unresponsive": True}]
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Healthy")
+    status = page.request.get(page.url + "cluster").json()
+    own = next(each for each in status["members"] if each["id"] == status["id"])
+    own["report"]["observers"] = listed
+    page.route("**/ui/cluster", lambda route: route.fulfill(json=status))
+    states = page.locator(".node.observer .state")
+    expect(states).to_have_text(["in sync", "unresponsive"])
+    for member in status["members"]:
+        if member is not own:
+            member.pop("report", None)
+            member["fault"] = "unresponsive"
+    # The leader steps down later, and the observers leave and return.
+    for lead, observers in ((own["id"], listed), ("0", []), ("0", listed[:1])):
+        own["report"]["observers"] = observers
+        own["report"]["raft"]["lead"] = lead
+        status["v2Index"] += 1
+        expect(page.locator("#overview")).to_contain_text(f"index {status['v2Index']}")
+        expect(states).to_have_text(["state unknown"] * 2)
+        expect(page.locator("#overview")).to_contain_text("2 observers")
+        expect(page.get_by_role("button", name="Observers 2")).to_be_visible()
+    page.unroute_all(behavior="wait")

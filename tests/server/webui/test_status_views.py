@@ -263,8 +263,7 @@ def compare_observers(browser, states):
     agree(lambda: texts(browser, "#overview h1 .badge"), lambda: [health])
     show(browser, "!observers")
     agree(lambda: shown("#table li:has(strong)", "strong, .badge"), lambda: states)
-    connected = sum(state != "unreachable" for state in states.values())
-    agree(lambda: badge(browser, "observers"), lambda: connected)
+    agree(lambda: badge(browser, "observers"), lambda: len(states))
 
 
 def test_observers_are_shown_as_running_frozen_or_killed(browser, tmp_path, seed):

@@ -77,16 +77,16 @@ function interpret(body, ownFault) {
     const disconnected = member === local ? ["bad", ownFault] : UNKNOWN;
     [member.tone, member.state] = isConnected ? stateOf(member, leader) : disconnected;
   }
-  addObservers(members, leader, isConnected);
+  const hasQuorum = 2 * voters.filter(({ fault }) => !fault).length > voters.length;
+  addObservers(members, hasQuorum && Boolean(leader));
   const observerCount = members.reduce(
-    (sum, { report }) => sum + (report ? report.observers.length + report.moreObservers : 0),
+    (sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0),
     0,
   );
   let outage =
     self?.alarm && self.report.rejectsWrites && `${self.name} rejects writes: ${self.alarm}`;
-  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) {
-    outage = "No quorum: writes fail, and reads may be stale.";
-  } else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
+  if (!hasQuorum) outage = "No quorum: writes fail, and reads may be stale.";
+  else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
   const quotaAlarm = members.map(({ report }) => report?.alarm).find(isQuotaAlarm);
   return {
     ...body,
@@ -105,8 +105,11 @@ function interpret(body, ownFault) {
 /** All members have the same keys, so this alarm is the cluster's. */
 const isQuotaAlarm = (text) => text?.includes("NOSPACE");
 
-/** An observer that no member lists any longer stays below its last source for a while. */
-function addObservers(members, leader, isConnected) {
+/**
+ * An observer that no member lists any longer stays below its last source for a while. Without a
+ * leader, observers keep leaving and joining their sources, so their state is unknown.
+ */
+function addObservers(members, hasLeader) {
   const time = performance.now();
   const withState = (observer, [tone, state]) => ({ ...observer, tone, state });
   for (const member of members) {
@@ -119,13 +122,12 @@ function addObservers(members, leader, isConnected) {
       });
     }
     member.observers = listed.map((observer) =>
-      withState(observer, isConnected ? observerState(observer) : UNKNOWN),
+      withState(observer, hasLeader ? observerState(observer) : UNKNOWN),
     );
   }
   for (const [key, seen] of seenObservers) {
     const source = members.find(({ id }) => id === seen.source);
-    // Without a leader, observers leave their sources.
-    const state = leader && source?.report ? ["bad", "unreachable"] : UNKNOWN;
+    const state = hasLeader && source?.report ? ["bad", "unreachable"] : UNKNOWN;
     if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS) {
       seenObservers.delete(key);
     } else if (seen.time !== time) {
