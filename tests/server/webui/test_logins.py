@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from tests.server.webui.conftest import click, go_to, log_in, protect, reload, row, visit
+from tests.server.webui.conftest import click, go_to, log_in, protect, reload, row, visit, with_v3
+from tests.server.webui.demo import call, put
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
 
+SECRETS = {"v2": "/vault", "v3": "!v3:vault"}
+both_ways = pytest.mark.parametrize(("api", "other"), [("v2", "v3"), ("v3", "v2")])
 
-def prompt_for_login(page):
+
+def prompt_for_login(page, api="v2"):
     """Open the dialog as a denied request does."""
-    page.evaluate("import('/ui/dialog.js').then(({ login }) => void login('v2'))")
+    page.evaluate(f"import('/ui/dialog.js').then(({{ login }}) => void login('{api}'))")
 
 
 def open_as(page, cluster, user, path):
@@ -77,3 +81,69 @@ def test_a_login_keeps_the_text_of_a_denied_edit(page, cluster):
     click(page, "Save")
     log_in(page, "root", "pw")
     expect(page.locator("#value")).to_have_text("typed")
+
+
+def protect_both(page, cluster):
+    """Enable auth in both APIs, each with a secret that root may read and alice may not."""
+    url = cluster.urls[0]
+    cluster.client().set("/vault", "secret")
+    put(url, "vault", "secret")
+    protect(page, cluster)
+    for name in ("root", "alice"):
+        call(url, "v3/auth/user/add", name=name, password="pw")
+    call(url, "v3/auth/user/grant", user="root", role="root")
+    call(url, "v3/auth/enable")
+
+
+def open_secret(tab, cluster, api):
+    tab.bring_to_front()
+    open_as(tab, cluster, "root", SECRETS[api])
+    expect(tab.locator("#value")).to_have_text("secret")
+
+
+@both_ways
+@with_v3
+def test_log_out_ends_the_login_to_the_other_api_in_another_tab(page, cluster, api, other):
+    protect_both(page, cluster)
+    second = page.context.new_page()
+    open_secret(second, cluster, other)
+    open_secret(page, cluster, api)
+
+    click(page, "Log out")
+
+    expect(second.get_by_role("dialog")).to_contain_text("requires a user name")
+    assert "secret" not in second.content()
+
+
+@both_ways
+@with_v3
+def test_another_name_ends_the_login_to_the_other_api(page, cluster, api, other):
+    protect_both(page, cluster)
+    second = page.context.new_page()
+    open_secret(second, cluster, api)
+    open_secret(page, cluster, api)
+
+    prompt_for_login(page, other)
+    log_in(page, "alice", "pw")
+
+    expect(page.locator("#notice")).to_contain_text("Reading this requires a login")
+    expect(second.get_by_role("dialog")).to_contain_text("requires a user name")
+    assert "secret" not in page.content() + second.content()
+
+
+def test_an_unsaved_edit_does_not_keep_a_login(page, cluster):
+    cluster.client().set("/vault", "secret")
+    protect(page, cluster)
+    second = page.context.new_page()
+    open_secret(second, cluster, "v2")
+    click(second, "Edit")
+    second.get_by_label("Value of /vault").fill("typed")
+    open_secret(page, cluster, "v2")
+
+    with second.expect_event("dialog") as leaving:
+        click(page, "Log out")
+    leaving.value.dismiss()
+
+    expect(second.locator("#notice")).to_contain_text("Reading this requires a login")
+    expect(second.get_by_label("Value of /vault")).to_have_value("typed")
+    assert "secret" not in second.content()

@@ -6,10 +6,15 @@ const COMPARE_FAILED = 101;
 const CONFLICTS = [100, COMPARE_FAILED, 105, 108]; // also: not found, exists, not empty
 
 /**
- * By API: `{name, password}`, or null before a login. They are kept until the page is reloaded or
- * closed.
+ * By API: `{name, password}`, or null before a login. Both have the same name. They are only in the
+ * page's memory.
  */
 export const credentials = { v2: null, v3: null };
+
+/** The name of the tab's user; undefined if there is none. */
+export const userName = ({ v2, v3 } = credentials) => (v2 ?? v3)?.name;
+
+export const dropCredentials = () => Object.assign(credentials, { v2: null, v3: null });
 
 /** No response, or an incomplete one. */
 export class ConnectionError extends Error {}

@@ -4,7 +4,14 @@
 // directory, and otherwise the path of a v2 key or directory.
 
 import { createKey, displayName } from "./actions.js";
-import { abortReads, ConnectionError, credentials, sleep } from "./api.js";
+import {
+  abortReads,
+  ConnectionError,
+  credentials,
+  dropCredentials,
+  sleep,
+  userName,
+} from "./api.js";
 import { Changes } from "./changes.js";
 import { pollCluster, uiUrl } from "./cluster.js";
 import { login, wasPrompted } from "./dialog.js";
@@ -25,7 +32,7 @@ const DENIED_MS = 5000; // polling interval for a user who may not watch all key
 
 const keysLink = document.querySelector("nav [data-view=keys]");
 const lost = { changes: false, member: false };
-const logouts = new BroadcastChannel("logouts"); // to the other tabs
+const logouts = new BroadcastChannel("logouts"); // tells the other tabs a user's name
 let users = { ...credentials }; // for whom the page has read what it shows
 let directories; // of the current key space and user
 let status = null; // of the cluster
@@ -130,6 +137,7 @@ const live = new Live({
     changes.markGap();
     return reload();
   },
+  replaced: () => Promise.all([selection.forget(directories), reload()]),
 });
 
 function drawKeys() {
@@ -235,22 +243,17 @@ async function route() {
 
 // --- users ---
 
-/** End the logins to these APIs in the other tabs. */
-function announceLogout(apis) {
-  for (const api of apis) if (users[api]) logouts.postMessage({ api, name: users[api].name });
-}
-
-/** A login dialog has closed. Nothing that was read for the previous user may remain. */
+/** The credentials may have changed. Nothing that was read for the previous user may remain. */
 async function afterLogin() {
-  const apis = Object.keys(users).filter((api) => users[api] !== credentials[api]);
   if (!isLost()) notify("");
-  if (!apis.length) {
+  if (users.v2 === credentials.v2 && users.v3 === credentials.v3) {
     views.countLayers();
     return reload(); // a denial now gets a notice instead of the dialog
   }
-  announceLogout(apis.filter((api) => users[api]?.name !== credentials[api].name));
+  const previous = userName(users);
+  if (previous && previous !== userName()) logouts.postMessage(previous);
   users = { ...credentials };
-  byId("logout").hidden = false;
+  byId("logout").hidden = !userName();
   abortReads();
   useSpace(directories.space);
   views.show(document.body.dataset.view);
@@ -259,13 +262,16 @@ async function afterLogin() {
   linkToLastDirectory();
 }
 
-addEventListener("login", afterLogin);
-// Credentials and data are only in the page's memory, so a reload removes them all.
-byId("logout").onclick = () => {
-  announceLogout(Object.keys(users));
+/** The reload also removes dialogs and edits. The login ends even if the user declines it. */
+function logOut() {
+  dropCredentials();
+  dispatchEvent(new Event("login"));
   location.reload();
-};
-logouts.onmessage = ({ data }) => users[data.api]?.name === data.name && location.reload();
+}
+
+addEventListener("login", afterLogin);
+byId("logout").onclick = logOut;
+logouts.onmessage = ({ data }) => data === userName() && logOut();
 
 // --- start ---
 
