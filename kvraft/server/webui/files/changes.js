@@ -117,9 +117,11 @@ export class Changes {
     if (older)
       return [rows, button(`Show ${count(older, "older change")}`, showAll, { class: "link" })];
     const first = events.find((event) => event !== GAP);
-    if (!first) return [rows, !rows.length && "No recent changes."];
+    // A stream does not mark the end of its history, so the list never knows that there is none.
+    if (!first) return [rows, !rows.length && "Waiting for changes …"];
     const start = `${this.#indexName} ${first.node.modifiedIndex}`;
-    return [rows, rows.length ? `The list begins at ${start}.` : `No such changes since ${start}.`];
+    if (rows.length) return [rows, `The list begins at ${start}.`];
+    return [rows, `No such changes received since ${start}.`];
   }
 
   #row({ action, path, node, prevNode, isDeletion, time }) {
