@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from urllib.parse import urlsplit
 
 import pytest
 
+from kvraft.testing import Cluster
 from tests.server.webui.conftest import (
     click,
     go_to,
@@ -93,6 +95,50 @@ def test_missed_changes_have_no_time_and_lost_ones_leave_a_gap(page, cluster, ou
     expect(lines(page).first).to_have_text("gapChanges were missed here.")
     write("a", "after")
     expect(lines(page)).to_contain_text(["after", "gap", "missed", "live", "start", "begins at"])
+
+
+@pytest.mark.parametrize("api", ["v2", "v3"])
+@with_v3
+def test_the_history_of_another_cluster_replaces_the_list(page, cluster, outage, request, api):
+    link, write = writer(cluster, api)
+    write("a", "discarded-1")
+    write("a", "discarded-2")
+    go_to(page, f"{link}a")
+    expect(lines(page).first).to_contain_text("discarded-2")
+    expect(page.locator("#chosen")).to_contain_text("discarded-1")
+
+    with outage():
+        cluster.close()
+        ports = (urlsplit(cluster.urls[0]).port, 0)  # a second member gives it another ID
+        other = Cluster(2, ports=ports, tick_ms=100, ui="edit", enable_v3=True)
+        request.addfinalizer(other.close)
+        _, write = writer(other, api)
+        for key in "bcda":  # beyond the index of the old cluster
+            write(key, f"new-{key}")
+
+    expect(page.locator("#value")).to_have_text("new-a")
+    expect(page.locator("main")).not_to_contain_text("discarded")
+    go_to(page, link)
+    expect(lines(page)).to_contain_text(["new-a", "new-d", "new-c", "new-b", "begins at"])
+
+
+def test_the_list_denies_no_changes_before_the_history_arrives(page, cluster):
+    cluster.client().set("/a", "earlier-value")
+    page.add_init_script(
+        """delete window.SharedWorker; // the test cannot delay a worker's requests
+        const [send, gate] = [fetch, Promise.withResolvers()];
+        window.release = gate.resolve;
+        window.fetch = async (url, options) => {
+          if (url.includes("stream=true")) await gate.promise;
+          return send(url, options);
+        };"""
+    )
+    go_to(page, "/")
+    reload(page)
+    expect(row(page, "a")).to_be_visible()
+    expect(lines(page)).to_have_text(["Waiting for changes …"])
+    page.evaluate("release()")
+    expect(lines(page).first).to_contain_text("earlier-value")
 
 
 def test_a_long_list_leads_to_its_older_changes(page, cluster):

@@ -63,8 +63,16 @@ class Feed {
   }
 
   denied() {
+    this.#dismissTabs({ isDenied: true });
+  }
+
+  replaced() {
+    this.#dismissTabs({ isReplaced: true });
+  }
+
+  #dismissTabs(reason) {
     for (const [port, { subscription }] of this.#tabs) {
-      port.postMessage({ subscription, isDenied: true });
+      port.postMessage({ subscription, ...reason });
     }
     this.#tabs.clear();
     this.#end();

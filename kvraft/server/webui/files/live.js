@@ -13,12 +13,12 @@ export class Live {
    * Calls `events(list)` with the events in order, `connected(yes)` with the state of the stream,
    * and `missed()` when events were lost, so that everything must be read again. Waits for
    * `denied()` while the user may not watch. After `started()`, the events begin anew, with those
-   * that the server kept.
+   * that the server kept. After `replaced()`, all that was read belongs to another cluster.
    */
   constructor(listener) {
     this.#listener = listener;
     try {
-      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-4" });
+      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-5" });
       worker.addEventListener("error", () => this.#useOwnStream(), { once: true });
       this.#listen(worker.port);
     } catch {
@@ -67,9 +67,13 @@ export class Live {
     this.subscribe();
   }
 
-  async #receive({ subscription, events, hasMissed, isConnected, isDenied }) {
+  async #receive({ subscription, events, hasMissed, isConnected, isDenied, isReplaced }) {
     const isCurrent = () => subscription === this.#subscription;
     if (!isCurrent()) return;
+    if (isReplaced) {
+      this.subscribe();
+      return this.#listener.replaced();
+    }
     if (isDenied) {
       await this.#listener.denied();
       if (isCurrent()) this.subscribe();

@@ -20,11 +20,11 @@ const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
 /**
  * Calls `events(list)` with the events in order, starting with recent ones; `connected(yes)` with
  * the state of the stream; and `missed()` when events were lost, so that everything must be read
- * again. Ends with `denied()` if the user may not watch. Aborting `attempt` reopens the
- * stream, unless `signal` is aborted too.
+ * again. Ends with `denied()` if the user may not watch, and with `replaced()` if another cluster
+ * responds. Aborting `attempt` reopens the stream, unless `signal` is aborted too.
  */
 export async function follow(api, user, listener, signal) {
-  const cursor = { next: null }; // the index of the next event
+  const cursor = { next: null, cluster: null }; // the index of the next event, and whose it is
   let backoffMs = RETRY_MS;
   while (!signal.aborted) {
     const openedAt = Date.now();
@@ -39,10 +39,8 @@ export async function follow(api, user, listener, signal) {
       }
     } catch (error) {
       if (options.signal.aborted) continue;
-      if (error.needsLogin) {
-        listener.denied();
-        return;
-      }
+      if (error.needsLogin) return listener.denied();
+      if (error instanceof OtherCluster) return listener.replaced();
       // A reverse proxy cuts idle streams, so a long one gets a second try without a warning.
       if (Date.now() - openedAt <= STABLE_MS) {
         listener.connected(error.isV3Off === true || error.status === 404); // the API is disabled
@@ -52,6 +50,14 @@ export async function follow(api, user, listener, signal) {
     if (Date.now() - openedAt > STABLE_MS) backoffMs = RETRY_MS;
     await sleep(waitMs);
   }
+}
+
+class OtherCluster extends Error {}
+
+/** A restored cluster has a new ID, and may use the same indexes for other changes. */
+function checkCluster(cursor, id) {
+  cursor.cluster ??= id;
+  if (cursor.cluster !== id) throw new OtherCluster();
 }
 
 /** Follow one response. Returns true if events were lost. */
@@ -70,6 +76,7 @@ async function watchV2(cursor, listener, options) {
     cursor.next = Number((isFirst && oldest) || error.index + 1);
     return !isFirst;
   }
+  checkCluster(cursor, response.headers.get("X-Etcd-Cluster-Id"));
   const index = Number(response.headers.get("X-Etcd-Index"));
   listener.connected(true);
   if (cursor.next > index + 1) {
@@ -90,9 +97,9 @@ async function watchV2(cursor, listener, options) {
 }
 
 async function watchV3(cursor, listener, options) {
-  const index = BigInt(
-    (await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options)).header.revision,
-  );
+  const { header } = await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options);
+  checkCluster(cursor, header.cluster_id);
+  const index = BigInt(header.revision);
   const isFirst = cursor.next === null;
   cursor.next ??= index > RECENT_REVISIONS ? index - RECENT_REVISIONS : 1n;
   if (cursor.next > index + 1n) {
