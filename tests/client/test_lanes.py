@@ -761,7 +761,7 @@ def test_only_a_long_wait_of_a_cancelled_call_counts(timeout_s, first) -> None:
 def test_idle_watch_checks_its_member_when_a_call_hangs_there(how, polls_elsewhere) -> None:
     async def scenario(client) -> None:
         wait = asyncio.ensure_future(client.wait("/a", after_index=1))
-        await asyncio.sleep(85)  # by now it checks once a minute
+        await asyncio.sleep(75)  # its next regular check is ten seconds away
         client.at[A].hangs = "disk"
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(client.set("/a", "v"), 1)

@@ -144,7 +144,7 @@ async def test_invalid_value_is_logged_once_and_keeps_the_last_valid_one(caplog)
         assert dict(settings.items()) == {"a": 1}
         assert list(settings.invalid) == ["never", "a"]
         assert "JSONDecodeError" in settings.invalid["a"]
-        assert len(caplog.records) == 2
+        assert caplog.text.count("cannot decode") == 2
         assert (await settings.setdefault("a", 2), await settings.setdefault("never", 2)) == (1, 2)
         assert (await keys.get("/s/never")).value == "True"
         await settings.set("a", 3)

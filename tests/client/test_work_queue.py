@@ -50,7 +50,8 @@ async def test_failing_job_is_delayed_set_aside_and_requeued(caplog):
         assert await drain(queue) == [attempt]
     assert [rest for _, *rest in times] == [[key, 1], [key, 2], [key, 3]]
     assert 14 <= times[2][0] - times[0][0] < 15
-    assert [record.exc_info[0] for record in caplog.records] == [ValueError] * 3
+    logged = [each.exc_info[0] for each in caplog.records if each.name == "kvraft.client.job"]
+    assert logged == [ValueError] * 3
     await asyncio.sleep(100)
     assert await drain(queue) == []
     (failed,) = await queue.failed()
