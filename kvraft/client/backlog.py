@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import json
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvraft.client.errors import KeyNotFound, NotADirectory
@@ -57,9 +58,17 @@ class JobRecord(NamedTuple):
 
 
 class Backlog:
-    """The free jobs of one queue, for all workers of one client. It ends with that client."""
+    """The free jobs of one queue, for all workers of one client.
 
-    def __init__(self, operations: KeyOperations, directory: str) -> None:
+    Its watch ends with that client, or when a change leaves the queue empty and no worker waits.
+    `on_unused` is then called.
+    """
+
+    def __init__(
+        self, operations: KeyOperations, directory: str, on_unused: Callable[[], object]
+    ) -> None:
+        self._on_unused = on_unused
+        self._waiters = 0
         self.jobs = directory + JOBS
         self._claims = f"{directory}/claims"
         self._operations = operations
@@ -87,13 +96,17 @@ class Backlog:
         watch_task = self._watch_task
         if not wait:
             return self._pop_oldest() or await self._reload_and_pop()
-        async with self._turn:
-            while (oldest := self._pop_oldest()) is None:
-                if watch_task.done():
-                    raise watch_task.exception() or RuntimeError("the client was closed")
-                self._changed.clear()
-                await self._changed.wait()
-            return oldest
+        self._waiters += 1
+        try:
+            async with self._turn:
+                while (oldest := self._pop_oldest()) is None:
+                    if watch_task.done():
+                        raise watch_task.exception() or RuntimeError("the client was closed")
+                    self._changed.clear()
+                    await self._changed.wait()
+                return oldest
+        finally:
+            self._waiters -= 1
 
     def offer(self, key: str) -> None:
         """Record whether a job is free, according to the copy."""
@@ -131,6 +144,10 @@ class Backlog:
                 # A reload may have overtaken the watch.
                 if isinstance(change, Resync) or change.index > self._tree.index:
                     self._apply(change)
+                if not self._tree.files and not self._waiters:
+                    self._watch_task = None
+                    self._on_unused()
+                    return
 
     def _on_watch_end(self, task: asyncio.Task[None]) -> None:
         self._changed.set()

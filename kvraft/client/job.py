@@ -63,7 +63,7 @@ class Job(LockBase, Generic[V]):
     def __init__(self, queue: Queue[V], timeout_s: float | None) -> None:
         self._queue = queue
         self._timeout_s = timeout_s
-        self._taker = _Taker(queue, queue._backlog)
+        self._taker = _Taker(queue)
         super().__init__(queue._operations, self._taker, queue.directory)
         self._key_owners = queue._key_owners
         self._attempt: _Attempt | None = None
@@ -147,10 +147,9 @@ class Job(LockBase, Generic[V]):
 class _Taker:
     """Tries one free job after another; implements `Contender` of `held_lock.py`."""
 
-    def __init__(self, queue: Queue[V], backlog: Backlog) -> None:
+    def __init__(self, queue: Queue[V]) -> None:
         self.refresher: _Attempt | None = None
         self._queue = queue
-        self._backlog = backlog
 
     async def acquire(self, *, wait: bool = True) -> bool:
         races = 0
@@ -159,9 +158,10 @@ class _Taker:
             if races > FREE_RACES:
                 await back_off(races - FREE_RACES)
             races += 1
-            if (oldest := await self._backlog.pop(wait=wait)) is None:
+            backlog = self._queue._backlog
+            if (oldest := await backlog.pop(wait=wait)) is None:
                 return False
-            attempt = self.refresher = _Attempt(self._queue, *oldest)
+            attempt = self.refresher = _Attempt(self._queue, backlog, *oldest)
             # A cancellation waits for the responses, so that the release can undo the writes.
             await finish(attempt.begin(), RELEASE_TIMEOUT_S)
             if attempt.index and attempt.remaining_s() > 0:
@@ -176,7 +176,7 @@ class _Taker:
 class _Attempt:
     """The writes of one attempt; implements `KeyRefresher` of `held_lock.py`."""
 
-    def __init__(self, queue: Queue[V], node: KeyNode, record: JobRecord) -> None:
+    def __init__(self, queue: Queue[V], backlog: Backlog, node: KeyNode, record: JobRecord) -> None:
         self.key = node.key
         self.record = record._replace(
             attempts=record.attempts + 1, error=WORKER_LOST, worker=holder_value()
@@ -188,7 +188,8 @@ class _Attempt:
         self._queue = queue
         self._operations = queue._operations
         self._before, self._before_index = record, node.modified_index
-        self._claim = queue._backlog.claim_of(node.key)
+        self._backlog = backlog
+        self._claim = backlog.claim_of(node.key)
         self._may_hold_claim = self._has_expired = False
         self._lease = Lease(self._operations, queue.ttl)
         self._lease.on_lost = lambda: self.on_lost() if self.on_lost else None
@@ -214,7 +215,7 @@ class _Attempt:
             return
         except (EtcdError, DidNotHappen):
             self._may_hold_claim = False
-            self._queue._backlog.offer(self.key)
+            self._backlog.offer(self.key)
             raise
         with contextlib.suppress(KeyNotFound, CompareFailed):
             if self._before.attempts < self._queue.attempts:
@@ -254,7 +255,7 @@ class _Attempt:
         self._may_hold_claim = False
         if self.outcome is None:
             # If the claim was never created, no event offers the job again.
-            self._queue._backlog.offer(self.key)
+            self._backlog.offer(self.key)
 
     async def _store_with_retries(self) -> None:
         async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):

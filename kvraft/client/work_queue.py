@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final, Generic
 
 from kvraft.client.backlog import JOBS, Backlog, JobRecord
@@ -87,9 +88,10 @@ class Queue(Generic[V]):
     def _backlog(self) -> Backlog:
         """Only workers have a copy of the queue, and those of one client share it."""
         backlogs = self._operations._backlogs
-        if self.directory not in backlogs:
-            backlogs.setdefault(self.directory, Backlog(self._operations, self.directory))
-        return backlogs[self.directory]
+        forget = partial(backlogs.pop, self.directory, None)
+        return backlogs.get(self.directory) or backlogs.setdefault(
+            self.directory, Backlog(self._operations, self.directory, forget)
+        )
 
     async def put(self, value: V) -> str:
         """Add a job, and return its key.

@@ -12,6 +12,7 @@ from kvraft.client.job import WORKER_LOST
 from kvraft.client.work_queue import MAX_JOB_BYTES, NOT_A_JOB
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft.testing.virtual import now
+from tests.support.loops import until
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 
@@ -35,6 +36,7 @@ async def test_jobs_run_oldest_first_and_leave_no_key():
     assert not keys.keys("/q/jobs")
     await asyncio.sleep(31)
     assert not keys.keys()
+    assert (keys._backlogs, asyncio.all_tasks()) == ({}, {asyncio.current_task()})
     assert keys.index - before == 5 * 20
 
 
@@ -233,7 +235,7 @@ async def test_closing_the_client_ends_its_workers_and_watch(url, root):
         await asyncio.sleep(0)
     with pytest.raises(RuntimeError, match="closed"):
         await task
-    await asyncio.wait([client._backlogs[root]._watch_task])
+    await until(lambda: not any(t.get_name().startswith("copy ") for t in asyncio.all_tasks()))
 
 
 @VIRTUAL

@@ -129,7 +129,8 @@ class Service:
             return len(asyncio.all_tasks(loop)) <= (self._loop is None)  # the thread's main task
 
         try:
-            wait_until("the tasks end", is_idle, 10)
+            # A queue's watch ends once it has seen the last change, so it may first leave a member.
+            wait_until("the tasks end", is_idle, 60)
         except TimeoutError:
             self.problems += [("tasks left", repr(task)) for task in asyncio.all_tasks(loop)]
         if self._loop is None:
