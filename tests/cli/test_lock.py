@@ -209,7 +209,8 @@ def test_invalid_arguments_exit_with_2(words, problem):
 
 
 def test_empty_name_is_rejected():
-    code, _, error = finished("--endpoints", closed_url(), "lock", "", "--", "true")
+    assert finished("--endpoints", closed_url(), "lock", "", "--", "true")[0] == 2
+    code, _, error = finished("--endpoints", closed_url(), "lock", "/", "--", "true")
     assert (code, error) == (2, b"kvraftctl lock: NAME is empty: use a name such as `nightly`\n")
 
 

@@ -80,7 +80,7 @@ def describe(command, api, key, old, new):
         return f"create {key} {new.value}"
     if old.value == new.value:
         return f"set TTL {key} {old.ttl} -> {new.ttl}"
-    return f"replace {key} {f'{old.value} -> ' if command == 'sync' else ''}{new.value}"
+    return f"replace {key} {old.value} -> {new.value}"
 
 
 @pytest.mark.ci
