@@ -77,7 +77,10 @@ def test_names_keep_their_order_and_joiners_and_take_escapes_in_either_case(page
     expect(row(page, family).locator(".cut > :first-child")).to_have_text(family)
     names = page.locator("#changes bdi")
     expect(names).to_have_text([f"{first}/", second])
-    left, right = names.evaluate_all("(all) => all.map((name) => name.offsetLeft)")
+    # One script finds and measures them, because a redraw may replace the elements.
+    left, right = page.evaluate(
+        "[...document.querySelectorAll('#changes bdi')].map((name) => name.offsetLeft)"
+    )
     assert left < right
 
 
