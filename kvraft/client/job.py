@@ -239,23 +239,24 @@ class _Attempt:
         until_s = now_s() + (self.remaining_s() if self.outcome == "" else 0)
         if self._lease.keys:
             self._lease.detach(self._claim)
-        while True:
-            try:
-                await self._store_with_retries()
-                break
-            except (ClientError, TimeoutError) as error:
-                if (
-                    isinstance(error, ClientError)
-                    or now_s() >= until_s
-                    or self._queue._key_owners.closed
-                ):
-                    why = str(error) or "no response in time"
-                    log.warning("cannot release the job %s, so it may return: %s", self.key, why)
-                    break
+        try:
+            await self._store_until(until_s)
+        except (ClientError, TimeoutError) as error:
+            why = str(error) or "no response in time"
+            log.warning("cannot release the job %s, so it may return: %s", self.key, why)
         self._may_hold_claim = False
         if self.outcome is None:
             # If the claim was never created, no event offers the job again.
             self._backlog.offer(self.key)
+
+    async def _store_until(self, until_s: float) -> None:
+        """Try in rounds, because the client may be closed meanwhile."""
+        while True:
+            try:
+                return await self._store_with_retries()
+            except TimeoutError:
+                if asyncio.get_running_loop().time() >= until_s or self._queue._key_owners.closed:
+                    raise
 
     async def _store_with_retries(self) -> None:
         async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
