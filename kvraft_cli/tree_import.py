@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
+import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
@@ -23,6 +23,7 @@ from kvraft_cli.extra_command import (
     Settings,
     add_switch,
     describe_error,
+    format_value,
     global_login,
     open_bulk_writer,
     plural,
@@ -253,4 +254,4 @@ class TreeImport:
 
 def _quoted(value: str | None) -> str:
     """Quote a whole value, because two values may differ only at their ends."""
-    return "directory" if value is None else json.dumps(value, ensure_ascii=False)
+    return format_value(value, limit=sys.maxsize)
