@@ -12,7 +12,7 @@ export class Live {
   /**
    * Calls `events(list)` with the events in order, `connected(yes)` with the state of the stream,
    * and `missed()` when events were lost, so that everything must be read again. Waits for
-   * `denied()` while the user may not watch. After `started()`, the events begin anew, with those
+   * `denied()` while the user may not watch. After `started()`, the events begin again, with those
    * that the server kept. After `replaced()`, all that was read belongs to another cluster.
    */
   constructor(listener) {
