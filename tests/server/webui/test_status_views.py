@@ -320,7 +320,11 @@ def test_both_sides_of_a_partition_show_it(browser, tmp_path):
 
         def expect(view, selector, *wanted):
             show(browser, view)
-            agree(lambda: texts(browser, selector), lambda: list(wanted))
+            try:
+                agree(lambda: texts(browser, selector), lambda: list(wanted))
+            except AssertionError as error:
+                error.add_note(browser.run("return `${location}: ${document.body.innerText}`"))
+                raise
 
         def is_green():
             return browser.run(IS_GREEN)

@@ -241,6 +241,29 @@ def test_user_can_edit_permitted_keys_after_the_token_expires(page, cluster):
 
 
 @pytest.mark.slow
+@with_v3
+def test_an_open_value_disappears_with_the_permission_to_read_it(page, cluster):
+    (url,) = cluster.urls
+    put(url, "apps/shop/a", "1")
+    add_v3_users(url)
+    call(url, "v3/auth/enable")
+    token = call(url, "v3/auth/authenticate", name="root", password="pw")["token"]
+
+    def as_root(path, **message):
+        headers = {"Authorization": token}
+        assert page.request.post(f"{url}/v3/auth/{path}", data=message, headers=headers).ok
+
+    go_to(page, "!v3:apps/shop/a")
+    log_in(page, "alice", "pw")
+    expect(page.locator("#value")).to_have_text("1")
+    as_root("user/revoke", name="alice", role="shop")
+    expect(page.locator("#chosen")).to_contain_text("Permission denied.")
+    expect(page.locator("#value")).to_have_count(0)
+    as_root("user/grant", user="alice", role="shop")
+    expect(page.locator("#value")).to_have_text("1")
+
+
+@pytest.mark.slow
 @read_only_v3
 def test_read_only_ui_opens_v3_if_only_v3_has_keys(page, cluster):
     put(cluster.urls[0], "a", "1")

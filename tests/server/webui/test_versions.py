@@ -10,6 +10,15 @@ from tests.server.webui.demo import b64, call, put
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
 
+WRITE_WHILE_BLOCKED = """(writes) => {
+  for (const [method, message] of writes) {
+    const request = new XMLHttpRequest();
+    request.open("POST", `/v3/kv/${method}`, false);
+    request.setRequestHeader("Content-Type", "application/json");
+    request.send(JSON.stringify(message));
+  }
+}"""
+
 
 def version(page, value):
     return page.locator("details li").filter(has=page.get_by_text(value, exact=True))
@@ -110,3 +119,24 @@ def test_changes_that_the_page_has_dropped_leave_no_gap(page, cluster, is_open):
         click(page, "Show older values")
         expect(rows).not_to_have_count(len(shown))
     expect(page.locator("details > .hint")).to_have_count(0)
+
+
+@with_v3
+def test_a_key_that_appears_and_is_created_again_keeps_its_first_value(page, cluster):
+    (url,) = cluster.urls
+    go_to(page, "!v3:a")
+    expect(page.locator("#chosen")).to_contain_text("This key does not exist.")
+    writes = [
+        ("put", {"key": b64("other")}),  # the page gets the later events in one batch
+        ("put", {"key": b64("a"), "value": b64("first")}),
+        ("deleterange", {"key": b64("a")}),
+        ("put", {"key": b64("a"), "value": b64("second")}),
+    ]
+    page.evaluate(WRITE_WHILE_BLOCKED, writes)
+    expect(page.locator("#value")).to_have_text("second")
+    write_others(url, 1000)
+    put(url, "a", "last")
+    expect(page.locator("#value")).to_have_text("last")
+    page.locator("summary").click()
+    rows = page.locator("details li code, details li .hint")
+    expect(rows).to_have_text(["second", "deleted", "first"])

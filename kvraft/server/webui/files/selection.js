@@ -137,6 +137,7 @@ export class Selection {
     } catch (error) {
       if (!isCurrent()) return;
       this.#error = error;
+      if (error.needsLogin) this.#node = undefined; // the user has lost the permission
       this.fail(error);
     } finally {
       this.#pendingReads--;
@@ -167,6 +168,7 @@ export class Selection {
       this.#versions.add(old);
       if (!node && this.path.includes("/_")) this.relist();
     }
+    if (node && old === null) this.#versions.created();
     this.#node = node;
     this.#error = null;
     this.#editor?.changed(node);

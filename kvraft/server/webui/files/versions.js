@@ -49,6 +49,11 @@ export class Versions {
     else this.#serverEnd = last;
   }
 
+  /** The key exists now. If the server had no version, read where the history begins. */
+  created() {
+    if (this.#serverEnd === 0) this.#attempt(null, () => this.readOlder());
+  }
+
   /** Keep a node that a newer one has replaced. */
   add(node) {
     this.#replaced = [node, ...this.#replaced].slice(0, MAX_REPLACED);
