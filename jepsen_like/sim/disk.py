@@ -356,7 +356,7 @@ class DiskFiles:
     def truncate(self, handle: int, size: int) -> None:
         self._disk.truncate(self._open[handle], size)
 
-    def extend_to(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int, record_bytes: int = 0) -> None:
         self._disk.extend_to(self._open[handle], size)
 
     def open_read(self, path: str) -> int:

@@ -100,7 +100,7 @@ class LossyFiles(DiskFiles):
         with self._mutex:
             self._open[handle].truncate(size)
 
-    def extend_to(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int, record_bytes: int = 0) -> None:
         with self._mutex:
             super().extend_to(handle, size)
 

@@ -41,7 +41,7 @@ _WRITE_BYTES: Final = 1 << 20
 # `extend_to` writes at most this many zeros, at the new end of the file. Any gap before them stays
 # a sparse hole, so that the call is quick.
 _MAX_ZERO_BYTES: Final = 512 << 10
-_ZERO_PAGE: Final = bytes(4096)
+PAGE_BYTES: Final = 4096
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
 # From file systems that cannot sync a directory: VM shared folders, some CIFS and FUSE mounts.
 _NO_DIRECTORY_SYNC: Final = frozenset(
@@ -76,10 +76,11 @@ class Files(FileReader, Protocol):
     def truncate(self, handle: int, size: int) -> None:
         """Truncate the file, and move the write position to its new end."""
 
-    def extend_to(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int, record_bytes: int = 0) -> None:
         """Extend the file with zeros, without moving the write position.
 
-        An implementation may do nothing, and may raise OSError after writing some of the zeros.
+        `record_bytes` is the expected size of the writes that will replace them. An implementation
+        may do nothing, and may raise OSError after writing some of the zeros.
         """
 
     def read(self, path: str) -> bytes:
@@ -146,14 +147,15 @@ class PosixFiles:
         os.ftruncate(handle, size)
         os.lseek(handle, size, os.SEEK_SET)
 
-    def extend_to(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int, record_bytes: int = 0) -> None:
         # Not ftruncate or fallocate: after those, the first write to each block still changes the
         # file system's metadata, which doubles the time of its sync.
         start = max(os.fstat(handle).st_size, size - _MAX_ZERO_BYTES)
-        # Page by page: Linux caches one large write in large folios, and each later sync of a
-        # small record then writes a whole folio to the disk.
-        for offset in range(start, size, len(_ZERO_PAGE)):
-            os.pwrite(handle, _ZERO_PAGE[: size - offset], offset)
+        # Linux caches each write in folios of its size, and a later sync writes whole folios to the
+        # disk. So small records need single pages. Under load, those would cost too many calls.
+        zeros = bytes(max(record_bytes // PAGE_BYTES, 1) * PAGE_BYTES)
+        for offset in range(start, size, len(zeros)):
+            os.pwrite(handle, zeros[: size - offset], offset)
 
     def open_read(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)

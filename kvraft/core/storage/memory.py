@@ -51,7 +51,7 @@ class MemoryFiles:
         else:
             del content[size:]
 
-    def extend_to(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int, record_bytes: int = 0) -> None:
         """Nothing to do: preallocation only speeds up syncs."""
 
     def open_read(self, path: str) -> int:

@@ -44,7 +44,7 @@ from kvraft.core.raft.entry import Entry, HardState, Membership, SnapshotMeta
 from kvraft.core.storage.advice import file_gone
 from kvraft.core.storage.record import Framer, Payload
 from kvraft.errors import DiskFailed, DiskFull
-from kvraft.lib.files import Files, disk_error, write_all, write_atomically
+from kvraft.lib.files import PAGE_BYTES, Files, disk_error, write_all, write_atomically
 from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTES
 
 # A new segment begins once the current segment reaches this size, as in etcd 2.3.
@@ -67,7 +67,6 @@ SNAPSHOTS_KEPT: Final = 2
 FORMAT: Final = 1
 SUFFIX: Final = ".wal"
 _HEX_DIGITS: Final = 16
-_PAGE_BYTES: Final = 4096
 # `tuple.__new__` builds a NamedTuple twice as fast as the class's own constructor.
 _new_tuple: Final = tuple.__new__
 
@@ -251,6 +250,8 @@ class Wal:
         "_preallocated_bytes",
         "_name",
         "_pack",
+        "_recent_bytes",
+        "_recent_records",
         "_segment_bytes",
         "_state_unwritten",
         "identity",
@@ -285,6 +286,7 @@ class Wal:
         self._segment_bytes = segment_bytes
         self._cut_at_bytes = segment_bytes
         self._preallocated_bytes = 0  # the file's preallocated length
+        self._recent_bytes = self._recent_records = 0  # since the last preallocation
         # `_state_unwritten` is True while the hard state waits to be written with the next record.
         self._state_unwritten = False
         # To run before the next record, after a full disk.
@@ -493,6 +495,8 @@ class Wal:
         except OSError as error:
             framer.chain = chain
             self._undo_write(offset, error)
+        self._recent_bytes += len(data)
+        self._recent_records += 1
         if framer.offset > self._preallocated_bytes:
             self._preallocate(len(data))
 
@@ -507,14 +511,16 @@ class Wal:
         """Extend the file beyond the last record. Most of the file remains records, so that readers
         see few zeros and its size stays meaningful.
         """
+        mean_bytes = min(self._recent_bytes // self._recent_records, LARGE_RECORD_BYTES)
+        self._recent_bytes = self._recent_records = 0
         if self._segment_bytes < WAL_PREALLOCATE_BYTES:
             return  # the segment is too small to benefit
-        limit = WAL_PREALLOCATE_BYTES if record_bytes < LARGE_RECORD_BYTES else _PAGE_BYTES
+        limit = WAL_PREALLOCATE_BYTES if record_bytes < LARGE_RECORD_BYTES else PAGE_BYTES
         ahead = min(self._framer.offset // 2, limit)
         self._preallocated_bytes = self._framer.offset + ahead
         # Preallocation is optional. If it fails, each record extends the file.
         with suppress(OSError):
-            self._files.extend_to(self._handle, self._preallocated_bytes)
+            self._files.extend_to(self._handle, self._preallocated_bytes, mean_bytes)
 
     def _truncate_preallocation(self) -> None:
         """Truncate the preallocated zeros; a failure is harmless."""

@@ -293,7 +293,7 @@ def test_torn_record_in_preallocated_space_is_dropped(disk: FakeDisk, arrived: i
 
 def test_segment_grows_with_each_record_if_preallocation_fails() -> None:
     class Short(FakeDisk):
-        def extend_to(self, handle: int, size: int) -> None:
+        def extend_to(self, handle: int, size: int, record_bytes: int = 0) -> None:
             raise OSError(errno.ENOSPC, "No space left on device")
 
     disk = Short()
@@ -373,3 +373,24 @@ def test_little_space_is_preallocated_after_a_large_record(disk: FakeDisk) -> No
     storage.save(None, entry(3, 5000), True)
     assert disk.contents(path).count(b"\0") > 30_000
     assert len(reopened(disk.copy()).entries) == 3
+
+
+@pytest.mark.parametrize(
+    ("sizes", "pages"),
+    [([300], 1), ([30_000], 7), ([*[300] * 20, 50_000], 1)],
+    ids=["small", "batches", "an occasional large one"],
+)
+def test_zeros_are_written_in_pieces_no_larger_than_the_usual_record(
+    tmp_path, monkeypatch, sizes, pages
+) -> None:
+    files, pieces = PosixFiles(), []
+    monkeypatch.setattr(PosixFiles, "sync", lambda *_: None)
+    log = Wal.begin(files, str(tmp_path), IDENTITY, HardState(1, 0, 0), [Entry(1, 1, 0, b"")])
+    pwrite = os.pwrite
+    monkeypatch.setattr(
+        os, "pwrite", lambda fd, data, at: pieces.append((at, len(data))) or pwrite(fd, data, at)
+    )
+    for size in sizes * (2_000_000 // sum(sizes)):
+        log.save(None, [Entry(1, log.last_index + 1, 0, bytes(size))], True)
+    log.close()
+    assert max(size for at, size in pieces if at > 1_000_000) == pages * 4096
