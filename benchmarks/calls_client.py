@@ -1,0 +1,122 @@
+"""The Python programs of `calls`: `calls_client.py SIDE JOB URL KEY FILE`.
+
+Each prints its result, and then its CPU time without imports and inputs. Only one side's library is
+imported, so that the other does not count as memory.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import sys
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+Jobs = Mapping[str, Callable[[], object]]
+
+SERVICES: Final = 20
+UNITS_PER_MACHINE: Final = 10
+# The options of the even and of the odd services.
+CONSTRAINTS: Final = (
+    ("", ""),
+    ("Conflicts=%p@*", "MachineOf={previous}@%i.service"),
+    ("Avoid=%p@*",) * 2,
+    ("MachineMetadata=role=web",) * 2,
+    ("Conflicts=*",) * 2,  # most fit nowhere
+)
+
+
+def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
+    import kvraft
+
+    client = kvraft.SyncClient(url)
+    client.version()
+
+    def watch() -> None:
+        for event in client.watch(root, recursive=True, after_index=values_index(values)):
+            assert isinstance(event, kvraft.WatchEvent)
+            print(event.node.key, flush=True)
+
+    def mapping() -> int:
+        with client.mapping(root) as shared:
+            return len(dict(shared.items()))
+
+    def mapping_changes() -> None:
+        with client.mapping(root) as shared, shared.changes() as changes:
+            print(*shared, flush=True)
+            for names in changes:
+                print(*names, sep="\n", flush=True)
+
+    def queue() -> int:
+        jobs, done = client.queue(root[1:]), 0
+        for value in values.values():
+            jobs.put(value)
+        for value in values.values():
+            with jobs.take() as job:
+                done += job.value == value
+        return done
+
+    return {
+        "get": lambda: sum(client.get(f"{root}/{k}").value == v for k, v in values.items()),
+        "set": lambda: sum(client.set(f"{root}/{k}", v).value == v for k, v in values.items()),
+        "list": lambda: sum(len(d.nodes) for d in client.get(root, recursive=True).node.nodes),
+        "watch": watch,
+        "mapping": mapping,
+        "mapping_changes": mapping_changes,
+        "queue": queue,
+    }
+
+
+def python_etcd_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
+    client = importlib.import_module("etcd").Client(urlsplit(url).hostname, urlsplit(url).port)
+    assert client.version
+
+    def watch() -> None:
+        for event in client.eternal_watch(root, values_index(values) + 1, recursive=True):
+            print(event.key, flush=True)
+
+    return {
+        "get": lambda: sum(client.read(f"{root}/{k}").value == v for k, v in values.items()),
+        "set": lambda: sum(client.write(f"{root}/{k}", v).value == v for k, v in values.items()),
+        "list": lambda: sum(1 for _ in client.read(root, recursive=True).leaves),
+        "watch": watch,
+    }
+
+
+def values_index(values: Mapping[str, str]) -> int:
+    """A watch has no values; its file has the index after which it starts."""
+    return int(values["index"])
+
+
+def scheduler_jobs(_url: str, _root: str, values: dict[str, str]) -> Jobs:
+    from kvraft.layers.fleet import requirements, scheduler, unit_file
+    from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
+
+    count = max(2, len(values) // UNITS_PER_MACHINE)
+    hosts = [Machine(f"{n:032x}", "", {"role": ("web", "db")[n % 2]}) for n in range(count)]
+    fleets = []
+    for options in CONSTRAINTS:
+        units = {}
+        for number in range(len(values)):
+            instance, service = divmod(number, SERVICES)
+            name = f"s{service}@{instance}.service"
+            option = options[service % 2].format(previous=f"s{service - 1}")
+            file = unit_file.parse(f"[X-Fleet]\n{option}\n")
+            units[name] = Unit(name, file, requirements.read(file, name), DesiredState.LAUNCHED)
+        fleets.append(Fleet(units, {host.id: host for host in hosts}))
+    return {"plan": lambda: max(len(scheduler.plan(fleet)) for fleet in fleets)}
+
+
+def main(side: str, name: str, url: str, root: str, file: str) -> None:
+    sides = {"kvraft": kvraft_jobs, "python-etcd": python_etcd_jobs}
+    jobs = scheduler_jobs if name == "plan" else sides[side]
+    job = jobs(url, root, json.loads(Path(file).read_bytes()))[name]
+    began_s = time.process_time()
+    print(job(), time.process_time() - began_s)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
