@@ -3,6 +3,5 @@
 Start with `runner.py`: servers, rounds, medians and tables. `__main__.py` lists the benchmarks and
 has the argument parser. Each benchmark is a module with `OPTIONS` and `run(options, servers)`.
 `workloads.py` is the default one. `load.py`, `connections.py` and the `*_client.py` modules
-generate the load. `firstwrite.py` is a command of its own, since it runs in the private networks
-of `network.py`.
+generate the load.
 """

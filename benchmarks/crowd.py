@@ -38,12 +38,10 @@ from benchmarks.runner import (
 )
 from benchmarks.v3 import SERVER_OPTIONS, side_by_side, sides
 from benchmarks.workloads import tls_cluster
-from jepsen_like.cluster import etcd35
-from jepsen_like.cluster.members import ETCD, Cluster, Member, raise_file_limit
+from jepsen_like.cluster.members import Cluster, Member, raise_file_limit
 
 OPTIONS: Final = {
     **SERVER_OPTIONS,
-    "etcd": Option("", "command that starts etcd (default: 3.5; with --v2, the one on the PATH)"),
     "v2": Option(False, "use the v2 API: TTL refreshes and long polls"),
     "clients": Option(2000, "number of quiet clients"),
     "storm": Option(3000, "number of clients that connect at the same moment; 0 skips this"),
@@ -185,8 +183,6 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         raise argparse.ArgumentTypeError("--clients, --rounds and --seconds must be positive")
     if (needed := max(2 * options.clients, options.storm) + 100) > raise_file_limit():
         raise argparse.ArgumentTypeError(f"too many clients; raise `ulimit -Hn` to {needed}")
-    if not options.etcd:
-        servers.commands["etcd"] = ETCD if options.v2 else etcd35.COMMAND
     api: Api = V2Api() if options.v2 else V3Api()
 
     def sample(server: str) -> Iterator[tuple[str, Figures]]:

@@ -1,4 +1,4 @@
-"""A minimal gRPC client for floods and bulk loads; it exposes its frames, and costs little CPU."""
+"""A minimal gRPC client for bulk loads, which costs little CPU."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class _Call:
 
 
 class Channel(asyncio.Protocol):
-    """One connection. `call` obeys the server's windows; the frames of `request` ignore them."""
+    """One connection, which obeys the server's windows."""
 
     def __init__(self, authority: str) -> None:
         self._authority = authority
@@ -103,8 +103,8 @@ class Channel(asyncio.Protocol):
         """Like `call`, for any number of messages that already have their prefixes."""
         if self.transport.is_closing():
             raise ConnectionError("the connection is closed")
-        stream, headers = self.request(path, b"", has_timeout=on_data is None)
-        self._send(headers)
+        stream, block = next(self._ids), self._header_block(path, has_timeout=on_data is None)
+        self._send(frame(h2.HEADERS, h2.END_HEADERS, stream, block))
         call = self._calls[stream] = self._sending[stream] = _Call(messages, on_data)
         self._send_requests()
         return call.response
@@ -138,11 +138,7 @@ class Channel(asyncio.Protocol):
             call.response.cancel()
         self.transport.abort()
 
-    def request(
-        self, path: str, body: bytes, flags: int = 0, *, has_timeout: bool = True
-    ) -> tuple[int, bytes]:
-        """Return the id and the frames of a new stream; the last frame has the flags."""
-        stream = next(self._ids)
+    def _header_block(self, path: str, *, has_timeout: bool) -> bytes:
         block = self._blocks.get((path, has_timeout))
         if block is None:
             fields = [
@@ -155,11 +151,7 @@ class Channel(asyncio.Protocol):
             self._blocks.clear()  # new table entries shift the indices
             block = self._encoder.encode(fields)
             self._blocks[path, has_timeout] = self._encoder.encode(fields)
-        frames = [frame(h2.HEADERS, h2.END_HEADERS, stream, block)]
-        for at in range(0, len(body), h2.MAX_FRAME_BYTES):
-            end = at + h2.MAX_FRAME_BYTES
-            frames.append(frame(h2.DATA, flags * (end >= len(body)), stream, body[at:end]))
-        return stream, b"".join(frames)
+        return block
 
     def _send(self, data: bytes) -> None:
         if not self._output:

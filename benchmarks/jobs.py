@@ -29,7 +29,6 @@ from benchmarks.runner import (
     in_rounds,
     medians,
     progress,
-    run_as_command,
     table,
     worker_command,
 )
@@ -82,6 +81,7 @@ def _open_queue(side: str, addresses: str, name: str) -> Iterator[tuple[Any, Cal
         yield theirs, consume
     finally:
         kazoo.stop()
+        kazoo.close()
 
 
 def work(side: str, addresses: str, name: str, output: str) -> None:
@@ -265,7 +265,3 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
 
 def _compared(sides: dict[str, Side], name: str) -> Iterator[tuple[str, dict[str, float]]]:
     yield "", sides[name].sample(WORKERS, JOBS)
-
-
-if __name__ == "__main__":
-    run_as_command(__file__)

@@ -1,76 +1,21 @@
-"""Load on one URL: timed load by wrk, and a given number of keys written as fast as possible.
-
-wrk does the measuring because it costs far less per request than the server. Its script is
-`lua/load.lua`.
-"""
+"""Writes a given number of v2 keys as fast as possible."""
 
 from __future__ import annotations
 
-import json
 import socket
-import subprocess
 import urllib.parse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-SCRIPT: Final = Path(__file__).parent / "lua" / "load.lua"
 KEYS: Final = 1_000  # enough that no key is hot, few enough to load at once
-VALUE_BYTES: Final = 100  # as in lua/load.lua
-THREADS: Final = 1  # wrk threads; on two cores a second one would compete with the server
+VALUE_BYTES: Final = 100
 LOADERS: Final = 16  # connections that load keys, so that writes share a disk sync
 PIPELINE: Final = 64  # requests sent before their responses are read, when keys are loaded
 
 
-class Measured(NamedTuple):
-    requests: int
-    seconds: float
-    p50_ms: float
-    p99_ms: float
-    failed: int
-
-    @property
-    def per_s(self) -> float:
-        """Successful requests per second."""
-        return (self.requests - self.failed) / self.seconds
-
-
-def run_wrk(
-    url: str,
-    kind: str,
-    connections: int,
-    seconds: int,
-    among: int = KEYS,
-    value_bytes: int = VALUE_BYTES,
-    headers: Sequence[str] = (),
-) -> Measured:
-    """Run one kind of load ("get", "quorum", "put") on `KEYS` keys, spread over `among` keys.
-
-    The keys must exist. `headers` are sent with every request, each as "Name: value".
-    """
-    command = ["wrk", f"-t{THREADS}", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s"]
-    command += [word for header in headers for word in ("--header", header)]
-    command += ["--script", str(SCRIPT), url, "--", kind, str(KEYS)]
-    # One less: a multiple of 100 would hit the same one of the hundred directories each time.
-    step = max(1, among // KEYS - 1)
-    command += [str(step), str(value_bytes)]
-    finished = subprocess.run(command, capture_output=True, text=True, check=False)
-    if finished.returncode != 0:
-        raise RuntimeError(f"{' '.join(command)}: {finished.stdout}{finished.stderr}")
-    seen = json.loads(finished.stdout.strip().splitlines()[-1])
-    return Measured(
-        requests=seen["requests"],
-        seconds=seen["duration_us"] / 1e6,
-        p50_ms=seen["p50_us"] / 1e3,
-        p99_ms=seen["p99_us"] / 1e3,
-        failed=seen["refused"] + seen["broken"],
-    )
-
-
 def key_path(number: int) -> str:
-    """The path of the key with this number, as in lua/load.lua."""
     return f"/v2/keys/bench/{number % 100:02}/key-{number:09}"
 
 

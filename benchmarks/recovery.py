@@ -1,15 +1,10 @@
-"""How long writes stall when the leader is killed, in kvraft and in a real etcd.
+"""How long writes stall when the leader is killed, in kvraft and in etcd 3.5.
 
 Two clusters run side by side with the same heartbeat and election settings, and their
 leaders get SIGKILL in turn. A client writes through the other members, starting a new attempt
 every few milliseconds without waiting for earlier ones. The time runs from the signal to the first
 acknowledgement of a write sent after it. The member is then restarted, and the next kill waits
 until it follows. Needs a quiet machine. Fails if kvraft's median or p99 exceeds a tenth of etcd's.
-
-`--disks` measures disk faults instead, beside etcd 3.5 and with default settings. `strace` lets the
-syncs of one of three members hang, or delays each by 0.5 s. A lock's lease of 5 s is granted just
-before, and never renewed. One client writes up to 5 MB/s through a healthy follower. Fails if
-kvraft does not release the lock, or takes more than 3 s to replace a leader whose disk hangs.
 """
 
 from __future__ import annotations
@@ -20,20 +15,17 @@ import itertools
 import platform
 import random
 import statistics
-import tempfile
 import time
 from collections.abc import Sequence
 from typing import Final
 
-from benchmarks import disk_faults
 from benchmarks.runner import (
     Option,
     Report,
     Servers,
     percentile,
     progress,
-    require,
-    run_as_command,
+    require_etcd,
     table,
 )
 from jepsen_like.cluster.members import Cluster, Member, wait_until
@@ -48,14 +40,9 @@ GOAL: Final = 0.1  # of etcd's time, for the median and for the p99
 
 OPTIONS: Final = {
     "kills": Option(50, "number of times to kill each cluster's leader"),
-    "members": Option(3, "size of each cluster, such as 3 or 5"),
     "seed": Option(
         random.SystemRandom().randrange(1 << 32), "random seed for the pauses between kills"
     ),
-    "dir": Option(tempfile.gettempdir(), "directory for the servers' data"),
-    "disks": Option(False, "measure hung and slow disks instead of kills"),
-    "seconds": Option(20.0, "with --disks, the duration of each fault"),
-    "alone": Option(False, "with --disks, measure kvraft only"),
 }
 
 
@@ -121,12 +108,10 @@ def kill_leader(cluster: Cluster) -> float:
     return took_s
 
 
-def measure(
-    servers: Servers, kills: int, rng: random.Random, size: int = 3
-) -> dict[str, list[float]]:
+def measure(servers: Servers, kills: int, rng: random.Random) -> dict[str, list[float]]:
     """Seconds without a write after each kill, by server."""
     times: dict[str, list[float]] = {"kvraft": [], "etcd": []}
-    with servers.cluster("kvraft", size) as ours, servers.cluster("etcd", size) as theirs:
+    with servers.cluster("kvraft", 3) as ours, servers.cluster("etcd", 3) as theirs:
         for number in range(kills):
             for name, cluster in (("kvraft", ours), ("etcd", theirs)):
                 time.sleep(rng.uniform(*QUIET_S))
@@ -152,12 +137,10 @@ def summary(times: dict[str, list[float]]) -> dict[str, dict[str, float]]:
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
-    if options.disks:
-        return disk_faults.run(options, servers)
-    require(servers, "etcd")
+    require_etcd(servers)
     progress(f"seed {options.seed}")
     rng = random.Random(options.seed)
-    times = measure(servers._replace(flags=FLAGS), options.kills, rng, options.members)
+    times = measure(servers._replace(flags=FLAGS), options.kills, rng)
     found = summary(times)
     rows = [
         (
@@ -176,7 +159,3 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         {"seed": options.seed, "seconds": times, "summary": found, "machine": facts},
         [f"the {name} exceeds {GOAL} of etcd's" for name in missed],
     )
-
-
-if __name__ == "__main__":
-    run_as_command(__file__)

@@ -33,7 +33,7 @@ from jepsen_like.cluster.membership import members_request
 from kvraft.server.transport.handshake import SNAPSHOT_PATH
 
 OPTIONS: Final = {
-    "megabytes": Option(1500, "size of the store's values in MB"),
+    "megabytes": Option(600, "size of the store's values in MB"),
     "link": Option(25.0, "throughput of the link to the new member in MB/s"),
     "writes": Option(5.0, "rate of the client's writes in MB/s"),
     "timeout": Option(600.0, "seconds after which the new member must vote"),

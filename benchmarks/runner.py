@@ -5,12 +5,10 @@ Both servers run on the same disk with the same flags, and are known only by the
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import json
 import math
 import os
-import runpy
 import shutil
 import statistics
 import subprocess
@@ -22,22 +20,17 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from benchmarks.load import KEYS, load_keys
+from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import Cluster
 from jepsen_like.cluster.released import ROOT
 
 # 2.3's default; later versions keep ten times as many entries in memory, which would be no fair
 # comparison of memory.
 FLAGS: Final = ("--snapshot-count", "10000")
-# With a million keys etcd would spend its time on snapshots; this is the default of 3.4.
+# With many keys etcd would spend its time on snapshots; this is its default.
 FLAGS_MANY_KEYS: Final = ("--snapshot-count", "100000")
 SETTLE_S: Final = 1.0  # elections, first snapshots and the loader's last writes are over
 SYNC_SAMPLES: Final = 50
-PACKAGES: Final = {  # of Debian
-    "etcd": "etcd-server",
-    "wrk": "wrk",
-    "h2load": "nghttp2-client",
-    "chromium": "chromium",
-}
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -97,14 +90,6 @@ class Servers(NamedTuple):
             yield cluster
 
 
-def builds_of(options: argparse.Namespace) -> dict[str, Path]:
-    """Return the directories of `--build` and, if it is set, `--baseline`."""
-    builds = {"kvraft": Path(options.build or ROOT)}
-    if options.baseline:
-        builds["baseline"] = Path(options.baseline)
-    return builds
-
-
 def worker_command(build: Path, benchmark: str, *arguments: str) -> list[str]:
     """Return the command that calls a benchmark's function `work` with this build of kvraft."""
     # `benchmarks` is imported before the build is on the path, because a checkout has its own.
@@ -152,16 +137,13 @@ def percentile(values: Sequence[float], share: float) -> float:
     return sorted(values)[max(0, math.ceil(share * len(values)) - 1)]
 
 
-def require(servers: Servers, *programs: str) -> None:
-    """Raise MissingProgram unless all these programs are installed."""
-    commands = {name: servers.commands.get(name, (name,))[0] for name in programs}
-    missing = [
-        f"{command} is missing; on Debian: apt-get install {PACKAGES[name]}"
-        for name, command in commands.items()
-        if not shutil.which(command)
-    ]
-    if missing:
-        raise MissingProgram("\n".join(missing))
+def require_etcd(servers: Servers) -> None:
+    """Raise MissingProgram unless the etcd to compare with is installed."""
+    command = servers.commands["etcd"]
+    if command == etcd35.COMMAND and (reason := etcd35.missing()):
+        raise MissingProgram(reason)
+    if not shutil.which(command[0]):
+        raise MissingProgram(f"{command[0]} is missing")
 
 
 def progress(text: str) -> None:
@@ -223,10 +205,9 @@ def sync_ms(directory: str) -> float:
 
 def describe_machine(facts: Mapping[str, str]) -> str:
     """Versions and machine in one line, without which figures mean nothing."""
-    cpu = f" of {facts['cpu']}" if "cpu" in facts else ""  # saved results may lack it
     return (
         f"kvraft {facts['kvraft']} (Python {facts['python']}) against etcd {facts['etcd']}, "
-        f"{facts['date']}: {facts['cores']} cores{cpu}, fdatasync {facts['fdatasync']}"
+        f"{facts['date']}: {facts['cores']} cores of {facts['cpu']}, fdatasync {facts['fdatasync']}"
     )
 
 
@@ -253,9 +234,3 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]], left: int = 2) -
 
 def write_json(file: Path, figures: Mapping[str, Any]) -> None:
     file.write_text(json.dumps(figures, indent=1, ensure_ascii=False) + "\n", "utf-8")
-
-
-def run_as_command(file: str) -> None:
-    """Keep `python -m benchmarks.NAME` working, as `python -m benchmarks NAME`."""
-    sys.argv.insert(1, Path(file).stem)
-    runpy.run_module("benchmarks", run_name="__main__")

@@ -32,7 +32,7 @@ from benchmarks.runner import (
     progress,
     table,
 )
-from benchmarks.v3 import KV, SERVER_OPTIONS, WARM_UP_S, side_by_side, sides, v3_cluster
+from benchmarks.v3 import KV, SERVER_OPTIONS, side_by_side, sides, v3_cluster
 from jepsen_like.cluster.members import Cluster
 from kvraft.core.mvcc.messages import PutRequest, WatchCreateRequest, WatchRequest
 from kvraft.lib.protobuf import encode
@@ -41,12 +41,12 @@ OPTIONS: Final = {
     **SERVER_OPTIONS,
     "rounds": Option(3, "number of runs of each case"),
     "seconds": Option(1.0, "duration of one fanout run in seconds"),
-    "sizes": Option((1, 3), "numbers of members for fanout; an empty list skips it"),
-    "watchers": Option(256, "number of watchers for fanout"),
-    "resuming": Option(500, "number of watchers that resume on one member; 0 skips this"),
+    "watchers": Option(256, "number of watchers for fanout on three members"),
+    "resuming": Option(500, "number of watchers that resume on one member"),
     "revisions": Option(50_000, "length of the history that they resume over"),
 }
 WATCH: Final = "/etcdserverpb.Watch/Watch"
+WARM_UP_S: Final = 0.15
 CONNECTIONS: Final = 4
 WRITERS: Final = 128  # that write the history
 TIMEOUT_S: Final = 120.0  # for expected events; a canceled watch would otherwise hang the run
@@ -177,14 +177,13 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         return case, figures
 
     def sample_fanout(server: str) -> Iterator[tuple[str, dict[str, float]]]:
-        for size in options.sizes:
-            with v3_cluster(servers, server, size) as cluster:
-                figures = uvloop.run(fanout(cluster, options.watchers, options.seconds))
-            yield reported(f"{options.watchers} watchers, cluster of {size}", figures)
+        with v3_cluster(servers, server, 3) as cluster:
+            figures = uvloop.run(fanout(cluster, options.watchers, options.seconds))
+        yield reported(f"{options.watchers} watchers of one prefix", figures)
 
-    samples = in_rounds(names, options.rounds, sample_fanout) if options.sizes else {}
+    samples = in_rounds(names, options.rounds, sample_fanout)
     # Writing the history takes much longer than reading it, so all rounds use the same member.
-    for server in names if options.resuming else ():
+    for server in names:
         progress(f"{server}: writing the history")
         with v3_cluster(servers, server, 1) as cluster:
             uvloop.run(write_history(cluster, options.resuming, options.revisions))

@@ -18,7 +18,7 @@ mapfile -t versions < <(sed -n 's/^ *Programming Language :: Python :: \(3\.[0-9
 # The systems that the archive supports.
 platforms=(x86_64-manylinux_2_28 aarch64-manylinux_2_28)
 # The tools after kvraft build the packages.
-printf '%s\n' '.[dev,plots]' auditwheel build patchelf py-rattler >"$place/requirements.in"
+printf '%s\n' '.[dev]' auditwheel build patchelf py-rattler >"$place/requirements.in"
 
 "$python" -m venv "$place/tools"
 "$place/tools/bin/pip" install --quiet --disable-pip-version-check uv

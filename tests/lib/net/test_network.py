@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from benchmarks import network
+from tests.support import network
 
 pytestmark = [
     pytest.mark.ci,
@@ -13,13 +13,34 @@ pytestmark = [
     pytest.mark.timeout(300),
 ]
 
+# Three new members with host names in their peer URLs.
+CLUSTER_SCRIPT = """
+import contextlib, tempfile
+from pathlib import Path
+from jepsen_like.cluster.members import KVRAFT, Member, wait_until
+from tests.support import network
+
+urls = [f"http://{host}:{network.PEER_PORT}" for host in network.HOSTS]
+with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+    for number, url in enumerate(urls):
+        ports = network.CLIENT_PORT, network.PEER_PORT
+        member = Member(KVRAFT, f"m{number}", Path(directory), ports, network.address(number))
+        member.listen_peer_url, member.peer_url = member.peer_url, url
+        member.initial_cluster = ",".join(f"m{n}={each}" for n, each in enumerate(urls))
+        member.start()
+        stack.callback(member.kill)
+    put = lambda: member.call("PUT", "/v2/keys/first", {"value": "1"}, 1).status in (200, 201)
+    wait_until("the first write", put, 240)
+    print("written")
+"""
+
 # One etcd-like server at the first host, for clients that connect by host name.
 CLIENT_SCRIPT = """
 import subprocess, sys, tempfile
 from pathlib import Path
-from benchmarks import network
 from jepsen_like.cluster.members import KVRAFT, Member
 from kvraft import SyncClient
+from tests.support import network
 
 url = f"http://{network.HOSTS[0]}:{network.CLIENT_PORT}"
 with tempfile.TemporaryDirectory() as directory:
@@ -50,8 +71,7 @@ def run(kind, *words):
 
 @pytest.mark.parametrize("kind", ["ipv6-dropped", "dead-name-server"])
 def test_new_cluster_accepts_a_write_despite_network_faults(kind):
-    output = run(kind, "-m", "benchmarks.firstwrite", "--here", "--server", "kvraft")
-    assert "after all listened" in output
+    assert run(kind, "-c", CLUSTER_SCRIPT) == "written\n"
 
 
 def test_clients_reach_a_host_whose_first_address_is_unresponsive():

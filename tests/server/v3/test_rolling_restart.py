@@ -1,5 +1,7 @@
 """A rolling restart fails no call of a client that knows all endpoints; its streams resume."""
 
+import os
+import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -8,13 +10,13 @@ from pathlib import Path
 import grpc
 import pytest
 
-from benchmarks import clientv3
 from jepsen_like.cluster.members import KVRAFT, Cluster, call, wait_until
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
 from tests.support.grpcio_stub import OPTIONS, Stub
 from tests.support.loops import TIMEOUT_S
 
+GOPATH = "/usr/share/gocode"
 pytestmark = pytest.mark.slow
 
 # Short delays, so that calls also reach a member that has not caught up yet.
@@ -91,10 +93,15 @@ def test_grpcio_client_survives_a_rolling_restart(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING)
+@pytest.mark.skipif(
+    not (shutil.which("go") and Path(GOPATH, "src/go.etcd.io/etcd/clientv3").exists()),
+    reason="needs Go and clientv3 (Debian: apt-get install golang-go golang-etcd-server-dev)",
+)
 @pytest.mark.timeout(300)
 def test_clientv3_survives_a_rolling_restart(cluster, tmp_path):
-    program = clientv3.build(Path(__file__).with_name("rolling_client.go"), tmp_path)
+    source, program = Path(__file__).with_name("rolling_client.go"), tmp_path / "client"
+    environment = {**os.environ, "GOPATH": GOPATH, "GO111MODULE": "off"}
+    subprocess.run(["go", "build", "-o", program, source], env=environment, check=True)
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([program, *cluster.addresses], **pipes) as client:
         restart_all(cluster)

@@ -1,7 +1,5 @@
 """Runs a command in a network namespace in which name resolution is slow or unreliable.
 
-    python -m benchmarks.network ipv6-dropped COMMAND ...
-
 Three hosts, `m0.example.test` to `m2.example.test`, have an address of each family on the loopback
 of a new network namespace. The hosts file and name servers are private to the command, which
 cannot change or reach anything outside.
@@ -10,13 +8,11 @@ cannot change or reach anything outside.
     dead-name-server  the first of two name servers does not respond
     kubernetes        a search list, and the SRV records of the members at the name `etcd`
 
-The name server runs inside the namespace. Exit status: that of the command, or 77 if the namespace
-cannot be created on this machine.
+The name server runs inside the namespace.
 """
 
 from __future__ import annotations
 
-import argparse
 import shutil
 import socket
 import subprocess
@@ -34,18 +30,14 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-KINDS: Final = ("ipv6-dropped", "dead-name-server", "kubernetes")
 DOMAIN: Final = "example.test"
 HOSTS: Final = tuple(f"m{number}.{DOMAIN}" for number in range(3))
 CLIENT_PORT: Final = 2379
 PEER_PORT: Final = 2380
-IMPOSSIBLE: Final = 77
-"""The exit status if the network namespace cannot be created."""
 
 _OWN: Final = ("unshare", "--map-root-user", "--net", "--mount", "--fork", "--kill-child")
 _DEAD_SERVER: Final = "10.77.0.53"
 _LIVING_SERVER: Final = "10.77.0.54"
-_INSIDE: Final = "--inside"
 
 
 def address(number: int) -> str:
@@ -69,23 +61,13 @@ def missing() -> str:
 
 def command(kind: str, words: Sequence[str]) -> list[str]:
     """The command that runs these words in such a network."""
-    return [*_OWN, sys.executable, "-m", "benchmarks.network", _INSIDE, kind, *words]
+    return [*_OWN, sys.executable, "-m", __name__, kind, *words]
 
 
-def main(arguments: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.network")
-    parser.add_argument(_INSIDE, action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("kind", choices=KINDS)
-    parser.add_argument("command", nargs=argparse.REMAINDER)
-    options = parser.parse_args(arguments)
-    if not options.inside:
-        if reason := missing():
-            print(f"cannot create a network namespace: {reason}", file=sys.stderr)
-            return IMPOSSIBLE
-        return subprocess.run(command(options.kind, options.command), check=False).returncode
+def _run_inside(kind: str, *words: str) -> int:
     with tempfile.TemporaryDirectory() as directory:
-        _prepare(options.kind, Path(directory))
-        return subprocess.run(options.command, check=False).returncode
+        _prepare(kind, Path(directory))
+        return subprocess.run(words, check=False).returncode
 
 
 def _prepare(kind: str, directory: Path) -> None:
@@ -150,4 +132,4 @@ _SERVICES: Final = (("etcd-server", PEER_PORT), ("etcd-client", CLIENT_PORT))
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(_run_inside(*sys.argv[1:]))
