@@ -1,39 +1,16 @@
-"""Connections that are cheap enough to hold tens of thousands in one process next to the server.
-
-Each sends at most one request and then only counts: response headers, and events, which end with
-`}` and a line feed in both servers' responses. Nothing else is parsed.
-
-One address has 28,000 ports for outgoing connections, so the connections come from as many loopback
-addresses as they need.
-"""
+"""Watchers that cost little CPU: each sends one request, and then only counts its events."""
 
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final, Self, cast
 
-from benchmarks.load import VALUE_BYTES
+from jepsen_like.cluster.members import LOCALHOST
 
 RESPONSE_TIMEOUT_S: Final = 120.0  # for a whole group; the machine may be small
-PER_ADDRESS: Final = 25_000  # below the 28 232 ports that Linux gives out
-OPENING: Final = 200  # concurrent connection attempts; below any server's backlog
-# See ip(7): without it each socket searches all ports that are taken, which costs seconds in all.
-IP_BIND_ADDRESS_NO_PORT: Final = 24
 HEADERS_END: Final = b"\r\n\r\n"
-EVENT_END: Final = b"}\n"
-
-
-def get(host: str, target: str) -> bytes:
-    """A minimal GET request."""
-    return f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
-
-
-def watch(host: str, key: str) -> bytes:
-    return get(host, f"/v2/keys{key}?wait=true&stream=true")
 
 
 class CountingConnection(asyncio.Protocol):
@@ -46,8 +23,7 @@ class CountingConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
-        if self.group.request:
-            self.transport.write(self.group.request)
+        self.transport.write(self.group.request)
 
     def data_received(self, data: bytes) -> None:
         if not self.has_response:
@@ -69,17 +45,12 @@ class CountingConnection(asyncio.Protocol):
 
 
 class ConnectionGroup:
-    """Connections spread round-robin over one or more servers; closed when the context exits."""
+    """Connections to one local port; they are closed when the context exits."""
 
     def __init__(
-        self,
-        addresses: Sequence[tuple[str, int]],
-        count: int,
-        request: bytes = b"",
-        tls: ssl.SSLContext | None = None,
-        marker: bytes = EVENT_END,
+        self, port: int, count: int, request: bytes, tls: ssl.SSLContext | None, marker: bytes
     ) -> None:
-        self.addresses = addresses
+        self.port = port
         self.count = count
         self.request = request
         self.tls = tls
@@ -88,47 +59,24 @@ class ConnectionGroup:
         self.responses = 0
         self.lost = 0  # ended by the server, or broken
         self.rejection = b""
-        self.arrivals_s: list[float] = []  # when each watcher had all events that are waited for
+        self._complete = 0  # watchers that have all events that are waited for
         self._wanted = 0
         self._closing = False
         self._changed = asyncio.Event()
 
     async def __aenter__(self) -> Self:
-        """Open all connections, a few at a time, and wait for the response headers of each."""
+        """Open all connections, and wait for the response headers of each."""
         try:
-            await self.grow(self.count)
+            for _ in range(self.count):
+                _, connection = await asyncio.get_running_loop().create_connection(
+                    lambda: CountingConnection(self), LOCALHOST, self.port, ssl=self.tls
+                )
+                self.connections.append(connection)
+            await self._until(lambda: self.responses == self.count, "a response")
         except BaseException:
             self.close()
             raise
         return self
-
-    async def grow(self, count: int) -> None:
-        self.count = count
-        for begin in range(len(self.connections), self.count, OPENING):
-            numbers = range(begin, min(begin + OPENING, self.count))
-            self.connections += await asyncio.gather(*map(self._connect, numbers))
-            if self.request:
-                await self._until(lambda: self.responses == len(self.connections), "a response")
-
-    async def _connect(self, number: int) -> CountingConnection:
-        """Open one connection, from the next loopback address."""
-        loop = asyncio.get_running_loop()
-        sock = socket.socket()
-        try:
-            sock.setblocking(False)
-            sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
-            sock.bind((f"127.0.0.{1 + number // PER_ADDRESS}", 0))
-            await loop.sock_connect(sock, self.addresses[number % len(self.addresses)])
-            _, one = await loop.create_connection(
-                lambda: CountingConnection(self),
-                sock=sock,
-                ssl=self.tls,
-                server_hostname="" if self.tls else None,
-            )
-        except BaseException:
-            sock.close()
-            raise
-        return one
 
     async def __aexit__(self, *_error: object) -> None:
         self.close()
@@ -143,26 +91,25 @@ class ConnectionGroup:
     def expect(self, events: int) -> None:
         """Start waiting for so many further events on each connection."""
         self._wanted = events
-        self.arrivals_s = []
+        self._complete = 0
         for one in self.connections:
             one.events = 0
 
-    async def arrived(self) -> list[float]:
-        """The monotonic times at which the connections had all expected events, earliest first."""
-        await self._until(lambda: len(self.arrivals_s) == len(self.connections), "its events")
-        return self.arrivals_s
+    async def arrived(self) -> None:
+        """Return once all connections have the expected events."""
+        await self._until(lambda: self._complete == self.count, "its events")
 
     def on_response(self, headers: bytes) -> None:
         if not headers.startswith(b"HTTP/1.1 200"):
             self.rejection = headers
         self.responses += 1
-        if self.responses == len(self.connections) or self.rejection:
+        if self.responses == self.count or self.rejection:
             self._changed.set()
 
     def on_events(self, one: CountingConnection, count: int) -> None:
         if one.events - count < self._wanted <= one.events:
-            self.arrivals_s.append(time.monotonic())
-            if len(self.arrivals_s) == len(self.connections):
+            self._complete += 1
+            if self._complete == self.count:
                 self._changed.set()
 
     def on_end(self) -> None:
@@ -182,36 +129,3 @@ class ConnectionGroup:
                     )
                 self._changed.clear()
                 await self._changed.wait()
-
-
-class Writer:
-    """A persistent connection that changes a key repeatedly."""
-
-    def __init__(self, host: str, port: int) -> None:
-        self._address = host, port
-        self._reader: asyncio.StreamReader
-        self._writer: asyncio.StreamWriter
-
-    async def __aenter__(self) -> Self:
-        self._reader, self._writer = await asyncio.open_connection(*self._address)
-        return self
-
-    async def __aexit__(self, *_error: object) -> None:
-        self._writer.transport.abort()
-
-    async def change(self, key: str) -> None:
-        """Set the key and wait for the response."""
-        body = b"value=" + b"v" * VALUE_BYTES
-        headers = (
-            f"PUT /v2/keys{key} HTTP/1.1\r\nHost: {self._address[0]}\r\n"
-            "Content-Type: application/x-www-form-urlencoded\r\n"
-            f"Content-Length: {len(body)}\r\n\r\n"
-        )
-        self._writer.write(headers.encode() + body)
-        try:
-            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                response = await self._reader.readuntil(EVENT_END)
-        except asyncio.IncompleteReadError as error:
-            raise ConnectionError("the server closed a writer's connection") from error
-        if not response.startswith(b"HTTP/1.1 20"):
-            raise ConnectionError(f"a write was rejected: {response[:500]!r}")

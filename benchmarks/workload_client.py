@@ -17,6 +17,7 @@ from typing import Final, NamedTuple, cast
 
 import httptools
 
+from benchmarks.bare_tls import BareTls
 from benchmarks.grpc_client import Channel
 from benchmarks.workload_rows import GRPC, Request
 from jepsen_like.cluster.members import FORM, LOCALHOST
@@ -114,7 +115,11 @@ class Client(NamedTuple):
 
     async def call(self, request: Request) -> bytes:
         """Send an HTTP request on a new connection, with a full handshake."""
-        with contextlib.closing(await self._connect()) as connection:
+        connection = HttpConnection(self)
+        await asyncio.get_running_loop().create_connection(
+            lambda: BareTls(HTTP1_TLS, connection), LOCALHOST, self.port
+        )
+        with contextlib.closing(connection):
             return await connection.call(request)
 
     @contextlib.asynccontextmanager

@@ -284,6 +284,7 @@ ROWS: Final = (
     Row(f"v2 PUT to {WATCHERS} watchers", 1, WATCHED._replace(is_v2=True), put, has_watchers=True),
     Row(f"Gateway put to {WATCHERS} watchers", 1, WATCHED, gateway_put, has_watchers=True),
     Row("v2 GET, new TLS connection", 8, DOCUMENTS, get, reconnects=True),
-    Row("v2 DELETE, 50 keys", 1, Keys("old", 50, 50, status, is_v2=True), delete, deletes=True),
+    Row("v2 DELETE, 50 keys", 32, Keys("old", 400, 50, status, is_v2=True), delete, deletes=True),
     Row("DeleteRange, 1,000 keys", 1, Keys("old", 20, 1000, binary(100)), delete, deletes=True),
+    Row("v2 PUT, one caller", 1, DOCUMENTS, put),
 )

@@ -38,7 +38,7 @@ from benchmarks.runner import (
 from benchmarks.v3 import SERVER_OPTIONS, sides
 from benchmarks.workload_client import HTTP1_TLS, Caller, Client, drive
 from benchmarks.workload_rows import ROWS, Keys, Request, Row, gateway
-from jepsen_like.cluster.members import LOCALHOST, Cluster
+from jepsen_like.cluster.members import Cluster
 from kvraft.testing.certificates import create_certificates
 
 OPTIONS: Final = {
@@ -52,6 +52,8 @@ WARM_UP_SHARE: Final = 0.1  # of a run's duration
 WRITES_PER_S: Final = 50  # beside a listing; more would make it a measurement of writes
 LOADERS: Final = 16  # so that writes share a disk sync
 COMMIT_S: Final = 0.15  # etcd writes its database up to 100 ms after a response
+FREEING_S: Final = 0.3  # kvraft starts to free a deleted v2 directory within a tick of 100 ms
+CORE_ROWS: Final = 20  # the first ones; their mean stays comparable when rows are appended
 TIMEOUT_S: Final = 120.0  # beyond a run's duration; a lost response would otherwise hang it
 MAX_CLIENT_LOAD: Final = 0.85  # of one core; above it, the servers may be waiting for the client
 
@@ -95,6 +97,15 @@ class Deployment:
         # Python lacks clock_getcpuclockid(3); this is the id that it returns on Linux.
         return sum(time.clock_gettime(~member.pid << 3 | 2) for member in self.cluster.members)
 
+    async def deferred_cpu_seconds(self) -> float:
+        """The CPU time that the members still spend on answered requests, beyond idling."""
+        used_s = []
+        for _ in ("working", "idle"):
+            before_s = self.cpu_seconds()
+            await asyncio.sleep(FREEING_S)
+            used_s.append(self.cpu_seconds() - before_s)
+        return max(0.0, used_s[0] - used_s[1])
+
     @contextlib.asynccontextmanager
     async def writing(self, keys: Keys) -> AsyncIterator[None]:
         """Overwrite the keys at a fixed rate, even if the server responds more slowly."""
@@ -122,9 +133,7 @@ class Deployment:
     async def watching(self, keys: Keys, write: Caller) -> AsyncIterator[Caller]:
         """Yield a caller that writes, and waits until all watchers have the event."""
         user, watch = self.user, rows.watch(keys, await self.revision() + 1)
-        group = ConnectionGroup(
-            [(LOCALHOST, user.port)], rows.WATCHERS, user.http(watch), HTTP1_TLS, watch.marker
-        )
+        group = ConnectionGroup(user.port, rows.WATCHERS, user.http(watch), HTTP1_TLS, watch.marker)
 
         async def deliver(request: Request) -> bytes:
             group.expect(1)
@@ -162,18 +171,18 @@ class Deployment:
             warm_up = await drive(callers, pending, 0 if row.deletes else WARM_UP_SHARE * seconds)
             began_s, cpu_s, client_s = time.monotonic(), self.cpu_seconds(), time.process_time()
             done = await drive(callers, pending, TIMEOUT_S if row.deletes else seconds)
-            figures = {
-                "per_s": done / (time.monotonic() - began_s),
-                "cpu_us": 1e6 * (self.cpu_seconds() - cpu_s) / done,
-                "client_load": (time.process_time() - client_s) / (time.monotonic() - began_s),
-            }
+            took_s, cpu_s = time.monotonic() - began_s, self.cpu_seconds() - cpu_s
+            client_load = (time.process_time() - client_s) / took_s
+            if row.deletes and row.keys.is_v2:  # the response may only have unlinked the keys
+                deferred_s = await self.deferred_cpu_seconds()
+                took_s, cpu_s = took_s + deferred_s, cpu_s + deferred_s
         if expected := (warm_up + done) * requests[0].revisions:
             after = await self.revision()
             if after - before != expected:
                 raise RuntimeError(f"{row.name}: {expected} writes, {after - before} revisions")
             # Otherwise the faster server would carry a longer history into the next run.
             await self.admin("kv/compaction", revision=after, physical=True)
-        return figures
+        return {"per_s": done / took_s, "cpu_us": 1e6 * cpu_s / done, "client_load": client_load}
 
 
 def use_tls(cluster: Cluster, *flags: str) -> None:
@@ -247,13 +256,14 @@ def cells(row: Row, figures: Figures) -> dict[str, str]:
 
 
 def summary(results: Mapping[str, Figures], server: str) -> str:
-    """The geometric mean of the rows' ratios, and the worst row."""
+    """The geometric means of the rows' ratios, and the worst row."""
     ratios = {name: ratio(figures, server) for name, figures in results.items()}
-    mean, worst = statistics.geometric_mean(ratios.values()), min(ratios, key=ratios.__getitem__)
-    return (
-        f"* {server}: geometric mean of {len(ratios)} rows {mean:.2f}; "
-        f"worst row {ratios[worst]:.2f} ({worst})."
-    )
+    worst = min(ratios, key=ratios.__getitem__)
+    means = f"{len(ratios)} rows {statistics.geometric_mean(ratios.values()):.2f}"
+    core = [ratios[row.name] for row in ROWS[:CORE_ROWS] if row.name in ratios]
+    if len(core) == CORE_ROWS:
+        means += f", of the first {CORE_ROWS} {statistics.geometric_mean(core):.2f}"
+    return f"* {server}: geometric mean of {means}; worst row {ratios[worst]:.2f} ({worst})."
 
 
 def as_text(results: Mapping[str, Figures], names: Sequence[str]) -> str:

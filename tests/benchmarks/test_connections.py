@@ -1,4 +1,4 @@
-"""`ConnectionGroup` and `Writer`, against a stub server."""
+"""`ConnectionGroup`, against a stub server."""
 
 from __future__ import annotations
 
@@ -8,15 +8,19 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from benchmarks.connections import ConnectionGroup, Writer, watch
+from benchmarks.connections import ConnectionGroup
 
 HEADERS = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 EVENT = b'{"action":"set"}\n'
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
+def watchers(port: int, count: int) -> ConnectionGroup:
+    return ConnectionGroup(port, count, b"GET / HTTP/1.1\r\n\r\n", None, marker=b"}\n")
+
+
 @asynccontextmanager
-async def serving(handler: Handler) -> AsyncIterator[tuple[str, int]]:
+async def serving(handler: Handler) -> AsyncIterator[int]:
     """A server that runs until all of its connections are closed."""
     handlers: set[asyncio.Task[None] | None] = set()
 
@@ -33,7 +37,7 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[str, int]]:
 
     server = await asyncio.start_server(handle, "127.0.0.1", 0)
     async with server:
-        yield server.sockets[0].getsockname()
+        yield server.sockets[0].getsockname()[1]
         await asyncio.gather(*(task for task in handlers if task is not None))
 
 
@@ -53,14 +57,12 @@ async def test_events_are_counted_across_chunk_boundaries() -> None:
         await reader.read()
 
     async with (
-        serving(respond) as address,
-        ConnectionGroup([address], 5, watch("here", "/key")) as group,
+        serving(respond) as port,
+        watchers(port, 5) as group,
     ):
         group.expect(2)
         resume.set()
-        arrivals_s = await group.arrived()
-        assert len(arrivals_s) == 5
-        assert arrivals_s == sorted(arrivals_s)
+        await group.arrived()
         assert {one.events for one in group.connections} == {2}
 
 
@@ -70,37 +72,24 @@ async def test_closed_watch_connection_raises_connection_error() -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(HEADERS)
 
-    async def follow(address: tuple[str, int]) -> None:
-        async with ConnectionGroup([address], 1, watch("here", "/key")) as group:
+    async def follow(port: int) -> None:
+        async with watchers(port, 1) as group:
             group.expect(1)
             await group.arrived()
 
-    async with serving(hang_up) as address:
+    async with serving(hang_up) as port:
         with pytest.raises(ConnectionError, match="before each had"):
-            await follow(address)
+            await follow(port)
 
 
 @pytest.mark.asyncio
-async def test_rejected_watch_or_write_raises_connection_error() -> None:
+async def test_rejected_watch_raises_connection_error() -> None:
     async def reject(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 502 Bad Gateway\r\n\r\n{}\n")
         await reader.read()
 
-    async with serving(reject) as address:
+    async with serving(reject) as port:
         with pytest.raises(ConnectionError, match="502 Bad Gateway"):
-            async with ConnectionGroup([address], 3, watch("here", "/key")):
+            async with watchers(port, 3):
                 pass
-        async with Writer(*address) as writer:
-            with pytest.raises(ConnectionError, match="a write was rejected"):
-                await writer.change("/key")
-
-
-@pytest.mark.asyncio
-async def test_closed_writer_connection_raises_connection_error() -> None:
-    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readuntil(b"value=")
-
-    async with serving(hang_up) as address, Writer(*address) as writer:
-        with pytest.raises(ConnectionError):
-            await writer.change("/key")

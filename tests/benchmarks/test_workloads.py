@@ -59,6 +59,8 @@ def test_summary_has_the_mean_of_all_rows_and_the_worst_row() -> None:
         f"* plain: geometric mean of 3 rows 0.63; worst row 0.25 ({last}).",
         "* The client may have limited this row, so compare its CPU times: Range.",
     ]
+    results = {row.name: figures(300) for row in rows.ROWS[:20]} | {last: figures(50)}
+    assert "of 21 rows 2.75, of the first 20 3.00;" in as_text(results, ["kvraft", "etcd"])
 
 
 @pytest.mark.parametrize(
