@@ -30,7 +30,7 @@ from jepsen_like.cluster.members import Member, wait_until
 
 OPTIONS: Final = {
     **SERVER_OPTIONS,
-    "keys": Option(200_000, f"number of keys, in addition to the first {KEYS:,}"),
+    "keys": Option(100_000, f"number of keys, in addition to the first {KEYS:,}"),
     "rounds": Option(3, "number of runs"),
 }
 STARTS: Final = {1: "first write, a new member (ms)", 3: "first write, a new cluster of three (ms)"}
