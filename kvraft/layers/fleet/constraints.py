@@ -9,11 +9,11 @@ no two units on a machine conflict.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
-from itertools import islice, takewhile
-from typing import Final
+from itertools import takewhile
+from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
 from kvraft.layers.fleet.requirements import Glob, Requirements
@@ -51,6 +51,14 @@ def local_units(fleet: Fleet, machine_id: str) -> list[Unit]:
     return [unit for unit in own if unit.name in placed_units]
 
 
+class _Demands(NamedTuple):
+    """What decides which machines a unit may try; the instances of a template share it."""
+
+    machine_id: str
+    metadata: Mapping[str, Set[str]]
+    rivals: Sequence[Set[str]]
+
+
 class Placement:
     """The assignment of all units, except inactive ones, to machines."""
 
@@ -67,7 +75,9 @@ class Placement:
         self.machine_of: dict[str, str] = {}
         """The machine of each non-global unit."""
         self._machines = machines
-        self._machine_ids = sorted(machines)
+        # Units are placed by name, so the next one usually has the candidates of the last one.
+        self._demands: _Demands | None = None
+        self._candidates: list[tuple[float, str]] = []  # sorted; the load with one more, and the ID
         self._followers: dict[str, list[str]] = defaultdict(list)
         self._weights = {
             name: _machine_weight(machine) if weighted else 1.0
@@ -90,6 +100,7 @@ class Placement:
 
     def place_global_units(self) -> None:
         """Place global units on every machine that can run them now."""
+        self._demands = None
         for unit in self.units.values():
             if unit.needs.is_global:
                 for name, machine in self._machines.items():
@@ -100,12 +111,21 @@ class Placement:
 
     def put(self, unit: str, machine: str) -> None:
         """Place a unit that has no machine."""
+        demands, candidates = self._demands, self._candidates
+        before = (self.load(machine, 1), machine) if demands and machine in self._machines else None
         self.units_on[machine].add(unit)
         self.machine_of[unit] = machine
+        if demands and before:
+            at = bisect_left(candidates, before)
+            if candidates[at : at + 1] == [before]:
+                del candidates[at]
+                if not any(unit in group for group in demands.rivals):
+                    insort(candidates, (self.load(machine, 1), machine))
 
     def remove(self, unit: str) -> None:
         if place := self.machine_of.pop(unit, ""):
             self.units_on[place].remove(unit)
+            self._demands = None
 
     def rejection_reason(self, unit: Unit, machine: str, companions: Set[str] = frozenset()) -> str:
         """Return the first reason why a unit cannot run on a machine; "" if it can.
@@ -157,20 +177,28 @@ class Placement:
             costs[machine] = excluded, avoided
         return min(costs, key=costs.__getitem__, default="")
 
-    def _candidates_by_load(self, unit: Unit) -> list[str]:
+    def _candidates_by_load(self, unit: Unit) -> Iterable[str]:
         """Return at least the machines that can run a unit, by their load with it, then by ID."""
         needs, machines = unit.needs, self._machines
-        found = self._machine_ids
         for peer in needs.peers:
             if peer not in self.units or not self.units[peer].needs.is_global:
                 place = self.machine_of.get(peer, "")
                 return [place] if place in machines else []
-        # Unsuitable machines tend to stay empty, so every unit would try all of them first.
-        if needs.machine_id:
-            found = [name for name in found if name.startswith(needs.machine_id)]
-        for key, values in needs.metadata.items():
+        demands = _Demands(needs.machine_id, needs.metadata, self._conflicts.groups(unit.name))
+        if demands != self._demands:
+            self._demands = demands
+            self._candidates = sorted((self.load(name, 1), name) for name in self._meeting(demands))
+        return (name for _, name in self._candidates)
+
+    def _meeting(self, demands: _Demands) -> list[str]:
+        """Unsuitable machines tend to stay empty, so every unit would try all of them first."""
+        machines = self._machines
+        found = [name for name in machines if name.startswith(demands.machine_id)]
+        for key, values in demands.metadata.items():
             found = [name for name in found if machines[name].metadata.get(key) in values]
-        return sorted(found, key=lambda name: self.load(name, 1))
+        for group in demands.rivals:
+            found = [name for name in found if group.isdisjoint(self.units_on[name])]
+        return found
 
     def followers_of(self, unit: str) -> Sequence[str]:
         """Return the units that have to be on the same machine as this one (MachineOf=)."""
@@ -236,6 +264,10 @@ class _PatternRelation:
         """Return the `placed_units` that have a pattern matching the named unit."""
         return _other_members(name, self._matching.get(name), placed_units)
 
+    def groups(self, name: str) -> Sequence[Set[str]]:
+        """Return the sets of all units that are `related` to the named one, which they may hold."""
+        return self._related.get(name, ())
+
     def related(self, name: str, placed_units: Set[str]) -> Set[str]:
         """Return the `placed_units` that match the named unit's patterns, or vice versa."""
         return _other_members(name, self._related.get(name), placed_units)
@@ -253,7 +285,7 @@ def _other_members(
 def _matching_names(glob: Glob, names: Sequence[str]) -> set[str]:
     """Return the names that match a pattern; `names` must be sorted."""
     start = literal_start(glob.pattern)
-    near = islice(names, bisect_left(names, start), None)
+    near = (names[at] for at in range(bisect_left(names, start), len(names)))
     return {
         name for name in takewhile(lambda name: name.startswith(start), near) if glob.matches(name)
     }

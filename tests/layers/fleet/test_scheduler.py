@@ -8,7 +8,7 @@ from itertools import permutations
 import pytest
 
 from kvraft.layers.fleet import requirements
-from kvraft.layers.fleet.constraints import local_units, rejection_reasons
+from kvraft.layers.fleet.constraints import Placement, local_units, rejection_reasons
 from kvraft.layers.fleet.model import DesiredState, Fleet, Machine
 from kvraft.layers.fleet.scheduler import (
     GracePeriod,
@@ -495,6 +495,16 @@ def test_plan_schedules_all_eligible_units_without_conflicts():
         for one, other in permutations(placed, 2):
             if one.target == other.target:
                 assert not any(glob.matches(other.name) for glob in one.needs.conflicts), seed
+
+
+@pytest.mark.parametrize("option", ["", "Conflicts=%p@*", "Conflicts=*", "MachineMetadata=role=a"])
+def test_instances_are_placed_without_looking_at_every_machine(option, monkeypatch):
+    machines = [f"machine m{n} role={'ab'[n % 2]}" for n in range(100)]
+    units = [f"a@{n}.service {option}" for n in range(200)]
+    fleet, looks, load = read_fleet("\n".join(machines + units)), [], Placement.load
+    monkeypatch.setattr(Placement, "load", lambda *args: looks.append(1) or load(*args))
+    assert len(plan(fleet)) == (100 if "Conflicts" in option else 200)
+    assert len(looks) < 10 * (len(machines) + len(units))
 
 
 def settled(fleet):
