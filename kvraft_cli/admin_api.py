@@ -6,15 +6,14 @@ Failures carry the bare text that the commands print. Endpoints and retries are 
 
 from __future__ import annotations
 
-import json
 import posixpath
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.codec import JSON, MEMBERS, MemberRecord, list_of, member_of, text_of
 from kvraft.lib.cli.errors import RequestError, bare_failure, require_utf8
-from kvraft.lib.go.gojson import syntax_error
+from kvraft.lib.go import gojson
 from kvraft_cli.output import go_json_string
 
 if TYPE_CHECKING:
@@ -87,10 +86,11 @@ def to_json(value: object) -> str:
     return go_json_string(str(value))
 
 
-def parse_document(response: Response) -> dict[str, Any]:
-    text = response.body.decode("utf-8", "replace")
-    reason = syntax_error(text)
-    if reason is not None:
-        raise AdminError(reason)
-    document = json.loads(text)
+def parse_document(
+    response: Response, convert: Callable[[dict[str, object]], object] | None = None
+) -> dict[str, Any]:
+    try:
+        document = gojson.load(response.body.decode("utf-8", "replace"), convert)
+    except gojson.JsonError as error:
+        raise AdminError(str(error)) from None
     return document if isinstance(document, dict) else {}

@@ -1,6 +1,7 @@
 """`kvraftctl user`, `role` and `auth`: the order of checks, the prompts, the requests."""
 
 import json
+import tracemalloc
 
 import pytest
 
@@ -86,6 +87,20 @@ def test_user_list_and_role_list_print_one_name_per_line(cluster):
     assert cluster.ctl("role", "list") == Ran(0, "r\nroot\n", "")
     cluster.put("GET", "/v2/auth/users", 200, {"users": None})
     assert cluster.ctl("user", "list") == Ran(0, "", "")
+
+
+def test_user_list_keeps_no_permissions_in_memory(cluster):
+    role = {"role": "r", "permissions": {"kv": {"read": ["/a"] * 2000}}}
+    listing = {"users": [{"user": "a", "roles": [role]}] * 200}
+    cluster.put("GET", "/v2/auth/users", 200, listing)
+    tracemalloc.start()
+    try:
+        assert cluster.ctl("user", "list") == Ran(0, "a\n" * 200, "")
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    # As objects, the paths alone take ten times their text.
+    assert peak < 8 * len(json.dumps(listing))
 
 
 def test_server_error_message_is_printed_except_by_role_list(cluster):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -38,15 +39,21 @@ class JsonError(ValueError):
     """The text is not valid JSON."""
 
 
-def load(text: str) -> object:
-    """Parse a JSON text. Raises JsonError."""
-    if (reason := syntax_error(text)) is not None:
-        raise JsonError(reason)
+def load(text: str, convert: Callable[[dict[str, object]], object] | None = None) -> object:
+    """Parse a JSON text; `convert` replaces each object once it is parsed. Raises JsonError."""
     with suppress(RecursionError, ValueError):
-        value: object = json.loads(text)
+        value: object = json.loads(text, object_hook=convert, parse_constant=reject_constant)
         if _depth(value) <= MAX_DEPTH:
             return value
-    raise JsonError("the JSON is nested too deeply, or contains a number that is too long")
+    # The search for the error runs in Python, so only a rejected text pays for it.
+    raise JsonError(
+        syntax_error(text) or "the JSON is nested too deeply, or contains a number that is too long"
+    )
+
+
+def reject_constant(name: str) -> object:
+    """Reject `NaN` and `Infinity`, which Python would accept."""
+    raise ValueError(name)
 
 
 def _depth(value: object) -> int:

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.lib.go import gojson
 from kvraft.lib.go.gojson import syntax_error
 
 VALUES = st.recursive(
@@ -79,3 +80,17 @@ def test_syntax_check_agrees_with_json_loads(text: str) -> None:
         assert syntax_error(text) is not None
     else:
         assert syntax_error(text) is None
+
+
+def test_load_does_not_scan_valid_json_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gojson, "syntax_error", None)
+    assert gojson.load('{"a": [1, null]}') == {"a": [1, None]}
+
+
+@pytest.mark.parametrize(
+    "text", ["NaN", "[Infinity]", "[-Infinity]", "\ufeff1", '"\n"', "[" * 5000]
+)
+def test_load_rejects_what_go_rejects(text: str) -> None:
+    with pytest.raises(gojson.JsonError) as raised:
+        gojson.load(text)
+    assert str(raised.value) == syntax_error(text)

@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from kvraft.lib.go.gojson import syntax_error
+from kvraft.lib.go.gojson import reject_constant, syntax_error
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import ANYTHING, MAP, Slice, to_bytes, well_formed
 
@@ -86,17 +86,10 @@ def _parse_float(digits: str) -> float:
     return number
 
 
-def _reject_constant(name: str) -> object:
-    """Reject `NaN` and `Infinity`, which Python would accept."""
-    raise ValueError(name)
-
-
 _FLOAT_DECODER: Final = json.JSONDecoder(
-    parse_float=_parse_float, parse_int=_parse_float, parse_constant=_reject_constant
+    parse_float=_parse_float, parse_int=_parse_float, parse_constant=reject_constant
 )
-_INTEGER_DECODER: Final = json.JSONDecoder(
-    parse_float=_parse_float, parse_constant=_reject_constant
-)
+_INTEGER_DECODER: Final = json.JSONDecoder(parse_float=_parse_float, parse_constant=reject_constant)
 
 
 @function("(string) (map[string]interface {}, error)")
