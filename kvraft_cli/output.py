@@ -15,19 +15,24 @@ from kvraft.client.codec import KeysResponse, Node
 
 FORMATS: Final = ("simple", "extended", "json")
 
-_NEEDS_ESCAPE: Final = '[\\x00-\\x1f"\\\\<>&\u2028\u2029]'
-_SHORT_ESCAPES: Final = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
+# The backslash is first, because the other escapes add more of them.
+_ESCAPES: Final = {
+    "\\": "\\\\",
+    **{chr(code): f"\\u{code:04x}" for code in (*range(0x20), *b"<>&", 0x2028, 0x2029)},
+    '"': '\\"',
+    "\n": "\\n",
+    "\r": "\\r",
+    "\t": "\\t",
+}
 _SECONDS_FRACTION: Final = r"\.([0-9]*?)0*(?=Z|[+-])"
 
 
 def go_json_string(text: str) -> str:
-    """Encode a JSON string as Go's encoder does."""
-    return '"' + re.sub(_NEEDS_ESCAPE, _escape, text) + '"'
-
-
-def _escape(found: re.Match[str]) -> str:
-    character = found[0]
-    return _SHORT_ESCAPES.get(character) or f"\\u{ord(character):04x}"
+    """Encode a JSON string as Go's encoder does. Python runs only once per kind of character."""
+    for character, escape in _ESCAPES.items():
+        if character in text:
+            text = text.replace(character, escape)
+    return f'"{text}"'
 
 
 def format_response(result: KeysResponse, format_: str) -> str | None:

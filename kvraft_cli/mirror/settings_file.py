@@ -11,9 +11,9 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, TypeAlias
 
-from kvraft.client.requests import escape_form_value
 from kvraft.errors import CallerError
 from kvraft.lib.go.goyaml import reader
+from kvraft.lib.go.url import escape_form_value
 from kvraft.lib.quoting import quote
 from kvraft_cli.mirror.tree import Entry, Tree, parents_of, sort_key
 

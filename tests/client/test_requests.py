@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import random
 from functools import partial
-from urllib.parse import parse_qs, quote_plus, unquote_to_bytes, urlsplit
+from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
 
 import pytest
 from hypothesis import given
@@ -159,9 +158,3 @@ def test_name_must_be_one_path_component() -> None:
 def test_url_list_accepts_a_string_or_a_sequence() -> None:
     assert requests.url_list("http://a:1, http://b:2,") == ["http://a:1", "http://b:2"]
     assert requests.url_list(("http://a:1",)) == ["http://a:1"]
-
-
-def test_form_values_are_escaped_as_by_urllib():
-    rng = random.Random(1)
-    for value in (bytes(range(256)), *(rng.randbytes(size) for size in range(100))):
-        assert requests.escape_form_value(value).decode() == quote_plus(value)

@@ -5,7 +5,14 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvraft.lib.cli.errors import ConfigError
-from kvraft.lib.go.url import LETTERS, parse_error, split_url, unescape, with_scheme
+from kvraft.lib.go.url import (
+    LETTERS,
+    escape_form_value,
+    parse_error,
+    split_url,
+    unescape,
+    with_scheme,
+)
 from kvraft.lib.go.url import UrlError as UrlError
 
 PORTS: Final = {"http": 80, "https": 443}
@@ -13,7 +20,6 @@ MAX_PORT: Final = 65535
 
 _SAFE_IN_PATH: Final = (LETTERS + "0123456789-._~$&+,/:;=@").encode()
 _VALID_IN_RAW_PATH: Final = LETTERS + "0123456789-._~$&+,/:;=@!'()*[]%"
-_SAFE_IN_FORM: Final = (LETTERS + "0123456789-._~").encode()
 
 
 class Url(NamedTuple):
@@ -84,13 +90,9 @@ def parse_url(text: str) -> Url:
     return Url(parts.scheme, parts.host, path, parts.query, parts.user, parts.opaque, raw_path)
 
 
-def _escape(text: str, safe: bytes) -> str:
-    data = text.encode("utf-8", "surrogateescape")
-    return "".join([chr(byte) if byte in safe else f"%{byte:02X}" for byte in data])
-
-
 def escape_path(path: str) -> str:
-    return _escape(path, _SAFE_IN_PATH)
+    data = path.encode("utf-8", "surrogateescape")
+    return "".join([chr(byte) if byte in _SAFE_IN_PATH else f"%{byte:02X}" for byte in data])
 
 
 def encode_form(pairs: Sequence[tuple[str, str]]) -> str:
@@ -101,9 +103,7 @@ def encode_form(pairs: Sequence[tuple[str, str]]) -> str:
 
 
 def _escape_form_value(text: str) -> str:
-    if text.isascii() and text.isalnum():
-        return text
-    return _escape(text, _SAFE_IN_FORM).replace("%20", "+")
+    return escape_form_value(text.encode("utf-8", "surrogateescape")).decode()
 
 
 def clean_path(path: str) -> str:

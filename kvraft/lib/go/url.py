@@ -15,6 +15,12 @@ _HEX: Final = b"0123456789abcdefABCDEF"
 _PERCENT: Final = ord("%")
 _BEYOND_ASCII: Final = 0x80
 _DELETE: Final = 0x7F
+_SAFE_IN_FORM: Final = (LETTERS + "0123456789-._~").encode()
+# For each byte: the first, second and third character of its escape in a form, or NUL.
+_PADDED_ESCAPES: Final = b"".join(
+    b"%c\0\0" % byte if byte in _SAFE_IN_FORM else b"%%%02X" % byte for byte in range(256)
+).replace(b"%20", b"+\0\0")
+_ESCAPE_COLUMNS: Final = [_PADDED_ESCAPES[column::3] for column in range(3)]
 
 
 class UrlError(ValueError):
@@ -148,3 +154,11 @@ def unescape(text: str, *, in_host: bool = False, in_zone: bool = False) -> str:
 
 def _bad_escape(escape: bytes) -> UrlError:
     return UrlError(f"invalid URL escape {_quoted(escape.decode('utf-8', 'surrogateescape'))}")
+
+
+def escape_form_value(value: bytes) -> bytes:
+    """As `quote_plus`, which runs Python code for each byte, and takes seven times as long."""
+    padded = bytearray(3 * len(value))
+    for column, table in enumerate(_ESCAPE_COLUMNS):
+        padded[column::3] = value.translate(table)
+    return bytes(padded.translate(None, b"\0"))

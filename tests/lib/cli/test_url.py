@@ -1,6 +1,8 @@
 """URL parsing that matches Go's."""
 
 import posixpath
+import random
+from urllib.parse import quote_plus
 
 import pytest
 from hypothesis import given
@@ -143,3 +145,10 @@ def test_arbitrary_text_is_parsed_or_raises_url_error(text):
         return
     assert isinstance(str(url), str)
     assert isinstance(url.address[1], int)
+
+
+def test_form_values_are_escaped_as_by_urllib():
+    rng = random.Random(1)
+    for value in (bytes(range(256)), b"%20", *(rng.randbytes(size) for size in range(100))):
+        text = value.decode("utf-8", "surrogateescape")
+        assert encode_form([("v", text)]) == f"v={quote_plus(value)}"
