@@ -95,7 +95,7 @@ class RequestFactory:
         )
 
     def put(self, server: Server, number: int) -> bytes:
-        return put(server, self._target(number), self._form)
+        return write(server, self._target(number), self._form)
 
     def _target(self, number: int) -> str:
         return f"/v2/keys{self._prefix}/{number:07d}"
@@ -105,11 +105,11 @@ def encode_get(server: Server, target: str) -> bytes:
     return b"GET %b%b HTTP/1.1\r\n%b\r\n" % (server.path, target.encode(), server.headers)
 
 
-def put(server: Server, target: str, form: bytes) -> bytes:
+def write(server: Server, target: str, form: bytes, method: str = "PUT") -> bytes:
     return (
-        b"PUT %b%b HTTP/1.1\r\n%bContent-Type: application/x-www-form-urlencoded\r\n"
+        b"%b %b%b HTTP/1.1\r\n%bContent-Type: application/x-www-form-urlencoded\r\n"
         b"Content-Length: %d\r\n\r\n%b"
-    ) % (server.path, target.encode(), server.headers, len(form), form)
+    ) % (method.encode(), server.path, target.encode(), server.headers, len(form), form)
 
 
 class RequestLoop:
@@ -275,7 +275,7 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
             return None
         sent += 1
         stamp = b"%d-" % time.perf_counter_ns()
-        return put(servers[0], target, b"value=" + stamp.ljust(len(workload.value), b"v"))
+        return write(servers[0], target, b"value=" + stamp.ljust(len(workload.value), b"v"))
 
     try:
         await run_loop(servers[0], next_request, lambda *_response: None)

@@ -14,8 +14,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from kvraft.client.codec import KEYS
 from kvraft.client.errors import OutcomeUnknown
-from kvraft.client.requests import escape_form_value, key_target, value_bytes
+from kvraft.client.requests import key_target, value_bytes
 from kvraft.client.responses import Disposition, classify
+from kvraft.lib.go.url import escape_form_value
 from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
 from kvraft_cli import load_generator
@@ -52,6 +53,7 @@ class Put(NamedTuple):
     key: str
     query: str
     form: str
+    method: str = "PUT"
 
 
 def put(key: str, entry: Entry, ttl_s: int | None, *, new: bool) -> Put:
@@ -72,16 +74,21 @@ def refresh(key: str, ttl_s: int) -> Put:
     return Put(key, "?prevExist=true&refresh=true", f"ttl={ttl_s}")
 
 
+def delete(key: str, *, is_dir: bool) -> Put:
+    """Build a write that deletes a value, or an empty directory."""
+    return Put(key, _QUERIES[is_dir, False], "", "DELETE")
+
+
 class _PendingWrite:
     """A write that was sent: a `ResponseHandler` that counts down the rest of its batch."""
 
-    __slots__ = ("_batch", "_body", "_key", "_status", "connection", "outcome")
+    __slots__ = ("_batch", "_body", "_status", "_write", "connection", "outcome")
 
-    def __init__(self, batch: _Batch, key: str) -> None:
+    def __init__(self, batch: _Batch, write: Put) -> None:
         self.connection: Connection | None = None
         self.outcome: Outcome | None = None  # None: nothing is known yet
         self._batch = batch
-        self._key = key
+        self._write = write
         self._status = 0
         self._body = b""
 
@@ -118,7 +125,8 @@ class _PendingWrite:
         return self._unknown_outcome(text) if disposition is Disposition.UNKNOWN else False
 
     def _unknown_outcome(self, reason: str) -> OutcomeUnknown:
-        return OutcomeUnknown(f"PUT {self._key} may have been executed: {reason}")
+        write = self._write
+        return OutcomeUnknown(f"{write.method} {write.key} may have been executed: {reason}")
 
     def _finish(self, outcome: Outcome) -> None:
         self.outcome = outcome
@@ -149,10 +157,10 @@ class BulkWriter:
         """Send the writes concurrently, and return the outcome of each."""
         server = self._server()
         batch = _Batch(self._loop.create_future(), len(puts))
-        writes = [_PendingWrite(batch, put.key) for put in puts]
-        for each, (key, query, form) in zip(writes, puts, strict=True):
+        writes = [_PendingWrite(batch, put) for put in puts]
+        for each, (key, query, form, method) in zip(writes, puts, strict=True):
             target = KEYS + key if _PLAIN_KEY(key) else key_target(key)
-            request = load_generator.put(server, target + query, form.encode("ascii"))
+            request = load_generator.write(server, target + query, form.encode("ascii"), method)
             server.pool.send(server.url, each, request, safe=False)
         try:
             await asyncio.wait((batch.finished,), timeout=BULK_TIMEOUT_S)

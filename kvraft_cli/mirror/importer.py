@@ -28,13 +28,13 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import is_within
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.bulk_writer import BULK_BATCH_SIZE, put
+from kvraft_cli.mirror.bulk_writer import BULK_BATCH_SIZE, delete, put
 from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.target_writer import FIRST_BACKOFF_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 
 if TYPE_CHECKING:
-    from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
+    from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome, Put
 
 # `Importer._write` makes at most this many attempts to write one key.
 # The pauses between attempts total 36 s, which is enough for a cluster to elect a leader.
@@ -164,7 +164,7 @@ class Importer:
         Raises any error that retries do not overcome.
         """
         order = WriteOrder(missing_keys)
-        size = min(BULK_BATCH_SIZE, writes) if self._bulk_writer else 1
+        size = self._batch_size(writes)
         done = 0
 
         async def work() -> None:
@@ -196,21 +196,35 @@ class Importer:
 
         No deletion is recursive, so a directory stays if it has hidden keys, or new ones.
         """
+        size = self._batch_size(deletes)
         done = 0
 
         async def work(remaining: Iterator[str]) -> None:
             nonlocal done
-            for key in remaining:
-                await self._delete(key, is_dir=keys[key].is_dir)
-                done += 1
+            while batch := list(islice(remaining, size)):
+                outcomes = await self._send([delete(k, is_dir=keys[k].is_dir) for k in batch])
+                self.deleted += outcomes.count(True)
+                for key, outcome in zip(batch, outcomes, strict=True):
+                    if outcome is not True:
+                        await self._delete(key, is_dir=keys[key].is_dir)
+                done += len(batch)
                 report(done)
 
         deepest_first = sorted(keys, key=lambda key: -key.count("/"))
-        for _, level in groupby(deepest_first, key=lambda key: key.count("/")):
-            shared = iter(level)
-            async with asyncio.TaskGroup() as group:
-                for _ in range(deletes):
-                    group.create_task(work(shared))
+        try:
+            for _, level in groupby(deepest_first, key=lambda key: key.count("/")):
+                shared = iter(level)
+                async with asyncio.TaskGroup() as group:
+                    for _ in range(math.ceil(deletes / size)):
+                        group.create_task(work(shared))
+        finally:
+            self.deleted += self._bulk_writer.unclaimed if self._bulk_writer else 0
+
+    def _batch_size(self, concurrency: int) -> int:
+        return min(BULK_BATCH_SIZE, concurrency) if self._bulk_writer else 1
+
+    async def _send(self, writes: list[Put]) -> list[Outcome]:
+        return await self._bulk_writer.write(writes) if self._bulk_writer else [False] * len(writes)
 
     async def _delete(self, key: str, *, is_dir: bool) -> None:
         for attempt in range(1, MAX_ATTEMPTS + 1):
@@ -232,13 +246,10 @@ class Importer:
 
     async def _write_all(self, batch: list[MissingKey]) -> None:
         """Write these keys in bulk, and the rest with the client."""
-        if self._bulk_writer is None:
-            outcomes: list[Outcome] = [False] * len(batch)
-        else:
-            now = self._clock()
-            outcomes = await self._bulk_writer.write(
-                [put(key, entry, entry.ttl_s(now), new=not exists) for key, entry, exists in batch]
-            )
+        now = self._clock()
+        outcomes = await self._send(
+            [put(key, entry, entry.ttl_s(now), new=not exists) for key, entry, exists in batch]
+        )
         self.written += outcomes.count(True)
         for missing, outcome in zip(batch, outcomes, strict=True):
             if outcome is not True:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvraft.client.client import Client
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from tests.cli.conftest import interrupt
 
@@ -45,6 +46,13 @@ def test_delete_is_previewed_and_spares_hidden_keys_and_neighbors(target):
     files = {key for key, value in target.keys().items() if value is not None}
     assert files == {"/s/a", "/s/to-dir/x", "/s2"}
     assert target.client.get("/s/dir/_hidden").value == "0"
+
+
+def test_delete_uses_the_bulk_writer(target, monkeypatch):
+    assert load(target, "\n".join(f"d{n}: {{a: 1, b: 2}}" for n in range(20))).code == 0
+    monkeypatch.setattr(Client, "delete", None)
+    assert load(target, "x: 1", "--delete").err == "imported: 1 key written, 60 deleted\n"
+    assert target.keys() == {"/s": None, "/s/x": "1"}
 
 
 @pytest.mark.parametrize("text", ["", "# nothing\n", "{}", "a:\n"])

@@ -8,7 +8,7 @@ import pytest
 from kvraft.client.errors import OutcomeUnknown
 from kvraft_cli.extra_command import open_pool
 from kvraft_cli.load_generator import make_server
-from kvraft_cli.mirror.bulk_writer import BulkWriter, put, refresh
+from kvraft_cli.mirror.bulk_writer import BulkWriter, delete, put, refresh
 from kvraft_cli.mirror.tree import Entry
 from tests.support.scripted import Scripted, breaks, responds
 from tests.support.sockets import closed_url
@@ -54,6 +54,17 @@ async def test_keys_values_and_ttls_are_written_unchanged(start_member):
     for key, ttl in (("/e", 100), ("/d/empty", 200)):
         node = (await asyncio.to_thread(member.client.get, key)).node
         assert node.ttl in range(ttl - 10, ttl + 1)
+
+
+async def test_deletion_is_not_recursive_and_leaves_refusals_to_the_client(start_member):
+    member = start_member()
+    async with writer_to(member.url) as writer:
+        assert await writer.write([put("/d/ü ?", Entry("1"), None, new=True)]) == [True]
+        assert await writer.write([delete("/d", is_dir=True)]) == [False]
+        assert await writer.write([delete("/d/ü ?", is_dir=False)]) == [True]
+        assert await writer.write([delete("/d", is_dir=False)]) == [False]
+        assert await writer.write([delete("/d", is_dir=True)]) == [True]
+    assert await asyncio.to_thread(member.keys) == {}
 
 
 async def test_writes_sent_before_cancellation_are_applied_and_counted(start_member):
