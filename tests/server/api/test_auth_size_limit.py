@@ -100,3 +100,20 @@ def test_records_beyond_the_limit_are_applied_and_can_be_shrunk_and_deleted(log)
     member.auth.delete_user("u", problems.append)
     assert problems == [None] * 4
     assert member.store.records() == other.store.records()
+
+
+@pytest.mark.parametrize("limit", ["MAX_AUTH_BYTES", "MAX_AUTH_RECORDS"])
+def test_auth_can_be_enabled_beyond_a_limit(monkeypatch, limit):
+    monkeypatch.setattr(auth_store, limit, 0)
+    member, problems = Log(1).members[0], []
+    assert member.put_user(User("root", "p"))[0][0] is None
+    member.auth.enable(problems.append)
+    assert problems == [None]
+    assert put_role(member, Role("other"))[0].status == 403
+
+
+def test_the_guest_role_cannot_grow_beyond_the_limit(log):
+    member = log.members[0]
+    for name in ("a", "guest"):
+        assert put_role(member, Role(name, LARGE)) == [None]
+    assert is_refused(*put_role(member, Role("guest", grant=Access(write=LARGE.read))))
