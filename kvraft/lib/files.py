@@ -238,13 +238,14 @@ class PosixFiles:
     def set_mode(self, path: str, mode: int) -> None:
         os.chmod(path, mode)
 
-    def fingerprint(self, path: str) -> tuple[int, int, int] | None:
+    def fingerprint(self, path: str) -> tuple[int, ...] | None:
         """A value that changes when the file is replaced or written; None if stat fails."""
         try:
             status = os.stat(path)
         except OSError:
             return None
-        return status.st_ino, status.st_mtime_ns, status.st_size
+        # `cp -p` can keep the modification time. On Windows, the ctime is that of the creation.
+        return status.st_ino, status.st_mtime_ns, status.st_ctime_ns, status.st_size
 
     def free_bytes(self, path: str) -> int:
         return disk_space(path)[0]

@@ -44,3 +44,16 @@ def test_invalid_file_is_parsed_once_and_fails_every_read(tmp_path, parsed):
         with pytest.raises(BackendError, match="must be a map"):
             backend.read(["/"])
     assert parsed == ["a"]
+
+
+def test_a_watch_notices_a_write_that_keeps_the_size_and_the_time(tmp_path):
+    (path := tmp_path / "a").write_text("x: 1")
+    status = path.stat()
+    with Documents([str(path)], "*").follow(["/"], 0) as next_change:
+        assert next_change(0) is None
+        while path.stat().st_ctime_ns == status.st_ctime_ns:  # the kernel's clock is coarse
+            path.write_text("x: 2")
+            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+        assert next_change(0) is not None
+        assert path.read_text() == "x: 2"
+        assert next_change(0) is None
