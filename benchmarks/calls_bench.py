@@ -125,7 +125,7 @@ class Bench(contextlib.ExitStack):
             child = subprocess.Popen(command, stdin=source, stdout=out, stderr=err, env=environment)
             _, child.returncode, used = os.wait4(child.pid, 0)
         if child.returncode:
-            raise Failed(f"{program} failed: {(directory / 'err').read_text('utf-8')[-500:]}")
+            raise Failed(f"{program} failed: {(directory / 'err').read_text('utf-8')}")
         self.usage["cpu_ms"] = 1000 * (used.ru_utime + used.ru_stime)
         self.usage["peak_mib"] = int((directory / "peak").read_text()) / 1024
         return (directory / "out").read_text("utf-8")
@@ -151,7 +151,7 @@ class Bench(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def _member_usage(self) -> Iterator[None]:
-        before = [(member, cpu_s(member)) for member in self._members.values()]
+        before = [(member, cpu_s(member)) for member in self._members.values() if member.running]
         yield
         # The other members are idle.
         spent_s = max((cpu_s(member) - before_s for member, before_s in before), default=0)

@@ -1,7 +1,7 @@
 """The Python programs of `calls`: `calls_client.py SIDE JOB URL KEY FILE`.
 
 Each prints its result, and then its CPU time without imports and inputs. Only one side's library is
-imported, so that the other does not count as memory.
+imported, so that the other does not count as memory. FILE has values by key, or a watch's `index`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Jobs = Mapping[str, Callable[[], object]]
 SERVICES: Final = 20
 UNITS_PER_MACHINE: Final = 10
 # The options of the even and of the odd services.
-CONSTRAINTS: Final = (
+CONSTRAINTS: Final[tuple[tuple[str, str], ...]] = (
     ("", ""),
     ("Conflicts=%p@*", "MachineOf={previous}@%i.service"),
     ("Avoid=%p@*",) * 2,
@@ -36,7 +36,7 @@ def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
     client.version()
 
     def watch() -> None:
-        for event in client.watch(root, recursive=True, after_index=values_index(values)):
+        for event in client.watch(root, recursive=True, after_index=int(values["index"])):
             assert isinstance(event, kvraft.WatchEvent)
             print(event.node.key, flush=True)
 
@@ -75,7 +75,7 @@ def python_etcd_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
     assert client.version
 
     def watch() -> None:
-        for event in client.eternal_watch(root, values_index(values) + 1, recursive=True):
+        for event in client.eternal_watch(root, int(values["index"]) + 1, recursive=True):
             print(event.key, flush=True)
 
     return {
@@ -84,11 +84,6 @@ def python_etcd_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
         "list": lambda: sum(1 for _ in client.read(root, recursive=True).leaves),
         "watch": watch,
     }
-
-
-def values_index(values: Mapping[str, str]) -> int:
-    """A watch has no values; its file has the index after which it starts."""
-    return int(values["index"])
 
 
 def scheduler_jobs(_url: str, _root: str, values: dict[str, str]) -> Jobs:

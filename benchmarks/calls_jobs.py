@@ -7,7 +7,7 @@ import contextlib
 import http.client
 import json
 import random
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
@@ -19,8 +19,9 @@ from jepsen_like.cluster.members import FORM, LOCALHOST, Member, Observer, Proxy
 from kvraft.layers.fleet import records, unit_file
 from kvraft.layers.fleet.model import Machine, UnitState
 
+Requests = list[tuple[str, str, str]]  # methods, paths and bodies
+
 CLIENT: Final = Path(__file__).with_name("calls_client.py")
-CONNECTIONS: Final = 8
 ROLES: Final = 5
 PASSWORD: Final = {"Authorization": "Basic " + base64.b64encode(b"root:secret").decode()}
 TXN_OPERATIONS: Final = 100
@@ -47,23 +48,27 @@ def check_keys(b: Bench, member: Member, root: str) -> None:
     check(count_keys(member, root) == b.size.number, f"all keys in {root}")
 
 
-def send(url: str, requests: Iterable[tuple[str, str, str]], **headers: str) -> None:
-    """Send methods, paths and bodies over several connections; all must succeed."""
-    remaining = iter(list(requests))
+def send(url: str, requests: Requests, headers: Mapping[str, str] = {}, at_once: int = 8) -> None:
+    """Send requests over persistent connections; all must succeed."""
+    remaining = iter(requests)
 
     def work(_: int) -> None:
         with contextlib.closing(http.client.HTTPConnection(urlsplit(url).netloc)) as connection:
             for method, path, body in remaining:
-                connection.request(method, path, body, {"Content-Type": FORM} | headers)
+                connection.request(method, path, body, {"Content-Type": FORM, **headers})
                 response = connection.getresponse()
                 text = response.read()
                 check(response.status < 300, f"success of {method} {path}, not {text[:200]!r}")
 
-    with ThreadPoolExecutor(CONNECTIONS) as pool:
-        list(pool.map(work, range(CONNECTIONS)))
+    with ThreadPoolExecutor(at_once) as pool:
+        list(pool.map(work, range(at_once)))
 
 
-def reads(b: Bench) -> list[tuple[str, str, str]]:
+def writes(root: str, values: Mapping[str, str]) -> Requests:
+    return [("PUT", f"/v2/keys{root}/{k}", urlencode({"value": v})) for k, v in values.items()]
+
+
+def reads(b: Bench) -> Requests:
     return [("GET", f"/v2/keys{ROOT}/{key}", "") for key in b.values]
 
 
@@ -77,9 +82,8 @@ def follow(b: Bench, daemon: Daemon, root: str, has: Callable[[str], object] | N
     values = flat(b)
     wait_for(daemon, "the watcher has the first key", lambda: has("first"))
     with b.measuring(daemon):
-        for name, value in values.items():
-            b.member().call("PUT", f"/v2/keys{root}/{name}", {"value": value})
-        wait_for(daemon, "the watcher has the last key", lambda: has(name))
+        send(b.member().client_url, writes(root, values), at_once=1)
+        wait_for(daemon, "the watcher has the last key", lambda: has([*values][-1]))
 
 
 def new_watched(b: Bench) -> tuple[str, int]:
@@ -102,13 +106,19 @@ def get(b: Bench) -> None:
     check(b.run(*ctl(b, stored(b)), "get", f"{ROOT}/{key}") == f"{value}\n", "the value")
 
 
+def get_json(b: Bench) -> None:
+    ((key, value),) = b.values.items()
+    text = b.run(*ctl(b, stored(b)), "-o", "json", "get", f"{ROOT}/{key}")
+    check(json.loads(text)["node"]["value"] == value, "the value")
+
+
 def set_(b: Bench) -> None:
     (value,) = b.values.values()
     check(b.run(*ctl(b, b.member()), "set", b.new_key(), stdin=value) == f"{value}\n", "the value")
 
 
-def ls(b: Bench, *options: str) -> None:
-    text = b.run(*ctl(b, stored(b)), *options, "ls", "--recursive", "--sort", ROOT)
+def ls(b: Bench) -> None:
+    text = b.run(*ctl(b, stored(b)), "ls", "--recursive", "--sort", ROOT)
     check(text.count(f"{ROOT}/") > b.size.number, "all keys")
 
 
@@ -346,8 +356,7 @@ def started(server: Member) -> Iterator[None]:
 
 def proxy(b: Bench, method: str) -> None:
     member, root = stored(b) if method == "GET" else b.member(), b.new_key()
-    writes = (("PUT", f"/v2/keys{root}/{k}", urlencode({"value": v})) for k, v in b.values.items())
-    requests = reads(b) if method == "GET" else list(writes)
+    requests = reads(b) if method == "GET" else writes(root, b.values)
     command = b.servers.commands[OURS if b.side == OURS else "etcd"]
     with started(server := Proxy(b.new_directory(), member.initial_cluster, command=command)):
         server.wait_ready()
@@ -372,12 +381,12 @@ def enable_auth(_: Bench, member: Member) -> None:
     root = json.dumps({"user": "root", "password": "secret"})
     send(member.client_url, [("PUT", "/v2/auth/users/root", root)])
     send(member.client_url, [("PUT", "/v2/auth/enable", "")])
-    send(member.client_url, [("PUT", "/v2/keys/key", "value=1")], **PASSWORD)
+    send(member.client_url, [("PUT", "/v2/keys/key", "value=1")], PASSWORD)
 
 
 def password(b: Bench) -> None:
     with b.measuring(member := b.member(enable_auth)):
-        send(member.client_url, [("GET", "/v2/keys/key", "")] * b.size.number, **PASSWORD)
+        send(member.client_url, [("GET", "/v2/keys/key", "")] * b.size.number, PASSWORD)
 
 
 # --- backup and restore -----------------------------------------------------------------
@@ -419,8 +428,14 @@ def restore(b: Bench) -> None:
     check_size(b, data)
 
 
+def fill_and_stop(b: Bench, member: Member) -> None:
+    b.fill(member)
+    member.terminate()
+
+
 def backup_directory(b: Bench) -> None:
-    member, copy = stored(b), b.new_directory() / "copy"
+    """Of a stopped member, because etcdutl needs that."""
+    member, copy = b.member(fill_and_stop), b.new_directory() / "copy"
     program = "kvraftctl" if b.side == OURS else "etcdutl"
     b.run(program, "backup", "--data-dir", member.data_dir, "--backup-dir", copy)
     check_size(b, copy)
