@@ -87,6 +87,7 @@ ROWS: Final = (
     Row("client set", partial(jobs.client_writes, job="set"), CALLS, "python-etcd"),
     Row("client recursive get", partial(jobs.client_reads, job="list"), KEYS, "python-etcd"),
     Row("client watch", partial(jobs.client_follows, job="watch"), CALLS, "python-etcd"),
+    Row("client watch, past events", jobs.client_backlog, CALLS, "python-etcd"),
     Row("client mapping", jobs.client_mapping, KEYS),
     Row("client mapping, changes", partial(jobs.client_follows, job="mapping_changes"), CALLS),
     Row("client queue", partial(jobs.client_writes, job="queue"), CALLS),

@@ -11,6 +11,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Mapping
+from itertools import islice
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -40,6 +41,11 @@ def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
             assert isinstance(event, kvraft.WatchEvent)
             print(event.node.key, flush=True)
 
+    def backlog() -> int:
+        index = client.get(root).etcd_index - len(values)
+        with client.watch(root, recursive=True, after_index=index) as events:
+            return sum(isinstance(e, kvraft.WatchEvent) for e in islice(events, len(values)))
+
     def mapping() -> int:
         with client.mapping(root) as shared:
             return len(dict(shared.items()))
@@ -64,6 +70,7 @@ def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
         "set": lambda: sum(client.set(f"{root}/{k}", v).value == v for k, v in values.items()),
         "list": lambda: sum(len(d.nodes) for d in client.get(root, recursive=True).node.nodes),
         "watch": watch,
+        "backlog": backlog,
         "mapping": mapping,
         "mapping_changes": mapping_changes,
         "queue": queue,
@@ -78,11 +85,16 @@ def python_etcd_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
         for event in client.eternal_watch(root, int(values["index"]) + 1, recursive=True):
             print(event.key, flush=True)
 
+    def backlog() -> int:
+        index = client.read(root).etcd_index - len(values)
+        return len([*islice(client.eternal_watch(root, index + 1, recursive=True), len(values))])
+
     return {
         "get": lambda: sum(client.read(f"{root}/{k}").value == v for k, v in values.items()),
         "set": lambda: sum(client.write(f"{root}/{k}", v).value == v for k, v in values.items()),
         "list": lambda: sum(1 for _ in client.read(root, recursive=True).leaves),
         "watch": watch,
+        "backlog": backlog,
     }
 
 

@@ -222,6 +222,11 @@ def client_writes(b: Bench, job: str) -> None:
     python(b, job, b.member().client_url, b.new_key())
 
 
+def client_backlog(b: Bench) -> None:
+    send(b.member().client_url, writes(root := b.new_key(), b.values))
+    python(b, "backlog", b.member().client_url, root)
+
+
 def client_mapping(b: Bench) -> None:
     b.fill(b.member(), root := b.new_key(), flat(b))
     python(b, "mapping", b.member().client_url, root)

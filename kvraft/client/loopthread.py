@@ -22,8 +22,10 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial, wraps
 from typing import (
     Any,
@@ -135,6 +137,8 @@ class Iteration(Generic[T]):
         self._iterator = iterator
         self._fetch_task: asyncio.Task[object] | None = None
         self._closed = False
+        # Items that arrived together cross between the threads together, which costs far less.
+        self._arrived: deque[T] = deque()
 
     def __repr__(self) -> str:
         return f"<Iteration of {self._iterator!r}>"
@@ -154,6 +158,9 @@ class Iteration(Generic[T]):
         """Wait for the next item. Raises TimeoutError, and StopIteration at the end."""
         if self._closed:
             raise StopIteration
+        if self._arrived and self._is_open():
+            with suppress(IndexError):  # another thread has taken it
+                return self._arrived.popleft()
         item = self._portal.call(self._fetch_next, timeout_s)
         if item is _END:
             raise StopIteration
@@ -174,13 +181,23 @@ class Iteration(Generic[T]):
             self._portal.call_if_open(self._aclose)
         self._closed = True
 
+    def _is_open(self) -> bool:
+        ended = getattr(self._iterator, "_closed", False)
+        return not (ended or self._portal.closed or self._portal._loop.forked)
+
     async def _fetch_next(self, timeout_s: float | None) -> object:
         if self._fetch_task is not None:
             raise RuntimeError("another thread is already waiting for the next item")
+        if self._is_open():
+            with suppress(IndexError):  # they may have arrived during another thread's call
+                return self._arrived.popleft()
         self._fetch_task = asyncio.current_task()
         try:
             async with asyncio.timeout(timeout_s):
-                return await anext(self._iterator)
+                item = await anext(self._iterator)
+            if take := getattr(self._iterator, "_take_arrived", None):
+                self._arrived.extend(iter(take, None))
+            return item
         except StopAsyncIteration:
             return _END
         except asyncio.CancelledError:

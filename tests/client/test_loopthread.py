@@ -165,3 +165,30 @@ def test_call_in_a_forked_child_raises(portal: Portal) -> None:
             portal.close()  # neither waits nor fails
 
     assert "create a new client or node after the fork" in raised_in_fork(use)
+
+
+def test_items_that_arrived_together_take_one_call_and_end_with_their_source(
+    portal: Portal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Burst:
+        _closed = False
+        numbers = iter(range(5))
+
+        def __aiter__(self) -> Burst:
+            return self
+
+        async def __anext__(self) -> int:
+            if self._closed:
+                raise StopAsyncIteration
+            return next(self.numbers)
+
+        def _take_arrived(self) -> int | None:
+            return next(self.numbers, None)
+
+    items = portal.iterate(source := Burst())
+    assert next(items) == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(portal, "call", None)
+        assert [next(items), next(items)] == [1, 2]
+    source._closed = True
+    assert list(items) == []
