@@ -3,6 +3,8 @@
 import pytest
 
 from kvraft.core.raft.message import Append
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.replica import DISK_STALLED
 from kvraft.core.replica.staleness import HISTORY_MISMATCH, OUT_OF_SPACE, TOO_STALE, Staleness
 from tests.core.replica.replicas import led_by_one
 
@@ -70,6 +72,22 @@ def test_full_disk_sends_clients_away_only_while_another_member_leads():
     assert tracked.after(0) == {2: OUT_OF_SPACE}
     tracked.cluster.isolate(2)
     assert tracked.after(LIMIT_TICKS) == {}
+
+
+def test_full_disk_fails_the_waiting_write_once_another_member_leads():
+    tracked = Tracked(max_behind_s=0)
+    cluster = tracked.cluster
+    cluster.slow.add(1)
+    write = cluster.put(1, b"/k")
+    cluster.settle()
+    cluster[1].disk_full = True
+    tracked.after(2)
+    assert not write.outcomes
+
+    cluster[1].transfer_leadership(2)
+    assert tracked.after(2) == {1: OUT_OF_SPACE}
+    assert write.outcome == Unavailable(DISK_STALLED, definite=False)
+    assert cluster.value(2, b"/k") == b"v"
 
 
 def test_clients_return_after_a_full_disk_only_once_the_member_has_caught_up():

@@ -15,7 +15,7 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code
 from kvraft.core.mvcc.messages import LeaseRef
-from kvraft.core.replica.replica import DISK_FULL
+from kvraft.core.replica.replica import DISK_FULL, DISK_STALLED
 from kvraft.core.replica.staleness import (
     HISTORY_MISMATCH,
     OUT_OF_SPACE,
@@ -244,7 +244,17 @@ async def test_write_in_progress_is_not_reported_as_unsent(tmp_path):
         write = asyncio.ensure_future(failure(sick.put(b"app/k")))
         await leader.wait_for_keys(b"app", 1)
         sick.member.replica.disk_full = True
-        assert await write == SENT_AWAY
+        assert await write in (SENT_AWAY, (Code.UNAVAILABLE, DISK_STALLED))
+
+
+@pytest.mark.parametrize("at", [0, 1], ids=["leader", "follower"])
+async def test_v2_write_that_fills_the_disk_fails_before_the_request_timeout(tmp_path, at):
+    async with serving(tmp_path, 3) as clients:
+        await clients[0].member.cluster.settled()
+        sick = clients[at].member
+        sick.files.full = "wal"
+        async with aiohttp.request("PUT", sick.url + "/v2/keys/k") as response:
+            assert (response.status, (await response.json())["cause"]) == (500, DISK_STALLED)
 
 
 @pytest.mark.parametrize("flags", [(), ("--enable-v3",)], ids=["v2", "v3"])
