@@ -127,13 +127,20 @@ def below(root: bytes, path: bytes) -> bool:
 
 
 def _same(one: dict[str, Any], other: dict[str, Any]) -> bool:
-    """Compare all but the TTLs that are left, which depend on the moment."""
+    """Compare all but the TTLs that are left, and the whole seconds of the expirations.
+
+    The first depend on the moment. The others include the clock offset, which a member that has
+    loaded a snapshot also applies to earlier events.
+    """
     return _timeless(one) == _timeless(other)
 
 
 def _timeless(document: dict[str, Any]) -> str:
     def plain(node: Any) -> Any:
-        return {name: value for name, value in node.items() if name != "ttl"}
+        fields = {name: value for name, value in node.items() if name != "ttl"}
+        if "expiration" in fields:
+            fields["expiration"] = fields["expiration"].partition(".")[2]
+        return fields
 
     nodes = {name: plain(document[name]) for name in ("node", "prevNode") if name in document}
     return json.dumps(document | nodes, sort_keys=True)

@@ -10,6 +10,7 @@ from jepsen_like.check.coverage import (
     ReceivedEvent,
     Session,
     below,
+    by_index,
     intersect,
     join,
     merge,
@@ -84,3 +85,14 @@ def test_ranges_are_joined_and_intersected() -> None:
     assert join([(12, 20), (16, 20), (1, 9)]) == [(1, 9), (12, 20)]
     assert intersect([[(1, 5), (8, 12)], [(4, 9)]]) == [(4, 5), (8, 9)]
     assert intersect([]) == []
+
+
+def test_copies_of_an_event_may_differ_by_a_clock_offset_but_not_in_their_deadline() -> None:
+    def expiring(seconds: str) -> ReceivedEvent:
+        node = {"key": "/a", "expiration": f"2027-01-05T21:51:{seconds}Z"}
+        return ReceivedEvent(1, seconds.encode(), {"node": node})
+
+    assert list(by_index([expiring("29.695821187"), expiring("32.695821187")])) == [1]
+    for other in (expiring("29.695821188"), seen(1, "/a")):
+        with pytest.raises(Violation, match="two events at one index"):
+            by_index([expiring("29.695821187"), other])
