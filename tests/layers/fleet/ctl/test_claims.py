@@ -52,7 +52,8 @@ UNITS = {
     "bound": main_process(FOREVER) + "[Unit]\nBindsTo=brief.service\nAfter=brief.service",
     "web@": SERVER,
     "slow@": main_process(FOREVER, "sleep 3; exit 0") + READY,
-    "stuck": main_process(FOREVER, "sleep 900") + READY + "TimeoutStopSec=900",
+    # systemd's SIGTERM may also reach the first child of the trap.
+    "stuck": main_process(FOREVER, "while :; do sleep 900; done") + READY + "TimeoutStopSec=900",
     "everywhere": SERVER + "[X-Fleet]\nGlobal=true",
     "homebound": SERVER + f"ExecStartPre=/usr/bin/test %m = {'a' * 32}",
 }
