@@ -40,13 +40,13 @@ def suspend_syncs(seccomp: ctypes.CDLL) -> int:
     return int(seccomp.seccomp_notify_fd(rules))
 
 
-def resume_syncs(seccomp: ctypes.CDLL, listener: int, pidfd: int, delay_s: float) -> None:
+def resume_syncs(seccomp: ctypes.CDLL, listener: int, exited: int, delay_s: float) -> None:
     """Resume each sync after its own delay, until the process exits."""
     waiting: deque[tuple[float, bytes]] = deque()
     while True:
         timeout_s = max(0.0, waiting[0][0] - time.monotonic()) if waiting else None
-        ready, _, _ = select.select([listener, pidfd], [], [], timeout_s)
-        if pidfd in ready:
+        ready, _, _ = select.select([listener, exited], [], [], timeout_s)
+        if exited in ready:
             return
 
         # Receiving and responding fail harmlessly if a signal has interrupted the sync.
@@ -60,10 +60,13 @@ def resume_syncs(seccomp: ctypes.CDLL, listener: int, pidfd: int, delay_s: float
 
 def main(delay_ms: str, *command: str) -> None:
     seccomp = ctypes.CDLL("libseccomp.so.2")
-    listener, pidfd = suspend_syncs(seccomp), os.pidfd_open(os.getpid())
+    listener = suspend_syncs(seccomp)
+    exited, held = os.pipe()  # the archive's Python has no os.pidfd_open
     if os.fork():
+        os.set_inheritable(held, True)
         os.execvp(command[0], command)
-    resume_syncs(seccomp, listener, pidfd, float(delay_ms) / 1000)
+    os.close(held)
+    resume_syncs(seccomp, listener, exited, float(delay_ms) / 1000)
 
 
 if __name__ == "__main__":
