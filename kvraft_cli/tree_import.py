@@ -236,7 +236,8 @@ class TreeImport:
             (unchanged + importer.existing, "already present"),
             (kept, "skipped"),
             (len(self._expired), "expired since the export"),
-            (len(importer.skipped) + len(left), "changed by another client"),
+            (len(importer.skipped), "changed by another client"),
+            (len(left), "still present"),
             (len(lost), "not found afterwards"),
         ):
             if count:
@@ -245,10 +246,13 @@ class TreeImport:
         if mismatched or not self._settings.quiet:
             self._say("imported: " + ", ".join(parts))
         if mismatched:
-            self._say(
-                f"{self._program}: {mismatched[0]} differs from the file: another client is "
-                "writing to it; stop that client and run the same command again"
+            key = mismatched[0]
+            cause = (
+                "another client is writing to it; stop that client and run the same command again"
             )
+            if key in left and "\ufffd" in key:
+                cause = "its name is not UTF-8; pass its exact bytes to kvraftctl rm"
+            self._say(f"{self._program}: {key} differs from the file: {cause}")
         return EXIT_DIFFERENT if mismatched else 0
 
 

@@ -1,5 +1,8 @@
 """`load`, and the `--delete` and `--dry-run` that it shares with `import-json`."""
 
+from contextlib import closing
+from http.client import HTTPConnection
+
 import pytest
 
 from kvraft.client.client import Client
@@ -46,6 +49,18 @@ def test_delete_is_previewed_and_spares_hidden_keys_and_neighbors(target):
     files = {key for key, value in target.keys().items() if value is not None}
     assert files == {"/s/a", "/s/to-dir/x", "/s2"}
     assert target.client.get("/s/dir/_hidden").value == "0"
+
+
+def test_delete_reports_a_name_that_is_not_utf8(target):
+    connection = HTTPConnection(target.url.removeprefix("http://"))
+    with closing(connection):
+        connection.request("PUT", "/v2/keys/s/a%FF")
+        assert connection.getresponse().status == 201
+    ran = load(target, "x: 1", "--delete")
+    assert (ran.code, "its name is not UTF-8" in ran.err) == (1, True)
+    assert "another client" not in ran.err
+    assert target.ctl("rm", "/s/a\udcff").code == 0
+    assert load(target, "x: 1", "--delete").code == 0
 
 
 def test_delete_uses_the_bulk_writer(target, monkeypatch):
