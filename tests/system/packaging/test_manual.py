@@ -168,11 +168,11 @@ def test_readme_speeds_match_the_benchmarks_page() -> None:
     readme = (ROOT / "README.md").read_text()
     for column, subject in enumerate(("compiled build's worst ratio", "plain build's")):
         ratio, worst = min((float(ratios[column]), name) for name, ratios in measured.items())
-        assert f"{subject} is {ratio:.1f} ({worst})" in readme
+        assert f"{subject} is {ratio:.2f} ({worst})" in readme
     means = [
         statistics.geometric_mean(map(float, each)) for each in zip(*measured.values(), strict=True)
     ]
-    assert f"compiled build has **{means[0]:.1f} times" in readme
-    assert f"plain build {means[1]:.1f} times" in readme
+    assert f"compiled build has **{means[0]:.2f} times" in readme
+    assert f"plain build {means[1]:.2f} times" in readme
     assert f"means of {len(measured)} workloads" in readme
     assert f"| **{means[0]:.2f}** | **{means[1]:.2f}** |" in text
