@@ -27,6 +27,7 @@ LOCK: Final = Path(__file__).with_name("conda.lock")
 CHANNEL: Final = rattler.Channel("conda-forge")
 SUBDIRS: Final = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 # The build string excludes the free-threaded and the debug build.
+# 3.15 needs a newer SQLite, which was available for Arm only with ICU.
 PYTHON: Final = "python 3.14.* *_cp314"
 # The long-term branch, supported until April 2030. Other branches get fixes for about a year.
 OPENSSL: Final = "openssl 3.5.*"

@@ -8,7 +8,7 @@
 # With ETCD_ENABLE_V3=true, it also runs the commands that were written for etcd's image.
 
 # Any Debian image whose python3 is 3.11 or newer, and has its headers and venv.
-ARG BASE_IMAGE=docker.io/library/python:3.14-slim
+ARG BASE_IMAGE=docker.io/library/python:3.15-slim
 
 FROM $BASE_IMAGE AS build
 # Only this stage has the compiler, for the compiled build, which takes a minute.

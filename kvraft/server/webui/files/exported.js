@@ -100,7 +100,7 @@ export function decode(bytes) {
 function* documentsOf(text) {
   const between = /^\s*\[/.test(text) ? /[\s,[\]]/ : /\s/;
   let number = 1;
-  for (let start = 0; start < text.length; ) {
+  for (let start = 0; start < text.length;) {
     const isBetween = between.test(text[start]);
     const source = text.slice(start, isBetween ? start + 1 : objectEnd(text, start));
     if (!isBetween) yield { number, source, document: parsed(source, number) };
