@@ -249,8 +249,9 @@ def run_seeds(run: Callable[[int], T], seeds: Iterable[int], jobs: int) -> Itera
         if jobs == 1:
             yield from map(work, seeds)
             return
-        # forks, with the collector as it is set
-        with multiprocessing.Pool(jobs, init_worker) as pool:
+        # Forked workers inherit the collector's settings. On macOS, forking is unsafe.
+        context = multiprocessing.get_context("fork" if sys.platform == "linux" else "spawn")
+        with context.Pool(jobs, init_worker) as pool:
             # `imap_unordered` would take seeds long before their turn, and so exceed a time limit.
             finished: queue.SimpleQueue[T | BaseException] = queue.SimpleQueue()
             submitted = (
