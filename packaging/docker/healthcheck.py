@@ -11,6 +11,7 @@ import json
 import os
 import ssl
 import sys
+import urllib.error
 import urllib.request
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -90,6 +91,9 @@ def main() -> int:
         if is_healthy(os.environ | variables_of(command_line())):
             return 0
         print("unhealthy")
+    except urllib.error.HTTPError as response:
+        with response:
+            print(response)
     except (OSError, ValueError, LookupError, TypeError) as error:
         print(error)
     return 1
