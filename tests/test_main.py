@@ -6,6 +6,7 @@ import gc
 import os
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -103,4 +104,5 @@ def test_member_does_not_import_optional_modules_at_startup(tmp_path: Path) -> N
         " kvraft.lib.go.gojson kvraft.server.proxy kvraft.server.bootstrap.force_new_cluster"
         " kvraft.server.bootstrap.running_cluster kvraft.tools"
     )
-    assert not modules.intersection(unused.split())
+    by_asyncio = {"dataclasses"} if sys.version_info >= (3, 14) else set()
+    assert modules.intersection(unused.split()) <= by_asyncio

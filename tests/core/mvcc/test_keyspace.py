@@ -6,8 +6,7 @@ from kvraft.core.mvcc.keyspace import BLOCK_RECORDS, KeySpace
 from kvraft.core.mvcc.messages import KeyValue
 
 
-def test_trimming_does_not_copy_the_dropped_history() -> None:
-    count = 4 * BLOCK_RECORDS + 5
+def bytes_for_trimming(count: int) -> int:
     keyspace = KeySpace()
     for number in range(count):
         keyspace.append(KeyValue(b"%06d" % number, 2, 2, 1))
@@ -32,6 +31,12 @@ def test_trimming_does_not_copy_the_dropped_history() -> None:
     finally:
         tracemalloc.stop()
 
-    # A copy would take 8 bytes for each record.
-    assert peak_bytes - before_bytes < 4 * count
     assert [record for batch in keyspace.changes(3, 6) for record in batch] == kept
+    return peak_bytes - before_bytes
+
+
+def test_trimming_does_not_copy_the_dropped_history() -> None:
+    count = 4 * BLOCK_RECORDS + 5
+    bytes_for_trimming(count)  # coverage allocates memory when code first runs
+    # A copy would take 8 bytes for each record.
+    assert bytes_for_trimming(count) < 4 * count

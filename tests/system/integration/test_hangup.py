@@ -16,7 +16,10 @@ import pytest
 from jepsen_like.cluster.members import call, free_ports, wait_until
 from tests.system.integration.support import new_member
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [
+    pytest.mark.timeout(120),
+    pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning"),  # the child only calls exec
+]
 
 SERVER: Final = ("-m", "kvraft")
 SHELL: Final = 'echo $$ > "$0"; "$@" & wait'
