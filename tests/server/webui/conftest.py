@@ -142,7 +142,9 @@ def go_to(page, fragment: str) -> None:
 
 
 def row(page, name):
-    return page.get_by_role("treeitem", name=name, exact=True)
+    return page.get_by_role("treeitem").filter(
+        has=page.locator(".name").and_(page.get_by_text(name, exact=True))
+    )
 
 
 def open_key(page, *names):

@@ -131,7 +131,6 @@ export class Tree {
       role: "treeitem",
       title: path,
       class: isRecent(entry) && "changed",
-      "aria-label": label,
       "aria-level": depth,
       "aria-posinset": index + 1,
       "aria-setsize": siblings,
