@@ -49,6 +49,13 @@ def test_script_that_fails_to_load_is_retried(page, cluster):
     expect(row(page, "a")).to_be_visible()
 
 
+def test_accessible_name_of_a_row_is_its_whole_name_and_its_size(page, cluster):
+    cluster.client().set("/app/payment-service-production", "x")
+    row(page, "app/").click()
+    for name in ("app/ 1", "payment-service-production"):
+        expect(page.get_by_role("treeitem", name=name, exact=True)).to_be_visible()
+
+
 def test_a_search_finds_names_and_values(page, cluster):
     client = cluster.client()
     for number in range(300):

@@ -131,6 +131,7 @@ export class Tree {
       role: "treeitem",
       title: path,
       class: isRecent(entry) && "changed",
+      "aria-label": size === undefined ? label : `${label} ${number(size)}`,
       "aria-level": depth,
       "aria-posinset": index + 1,
       "aria-setsize": siblings,
