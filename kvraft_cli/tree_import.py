@@ -228,8 +228,9 @@ class TreeImport:
             for key, entry, _ in self._missing_keys()
             if (entry.expires_at or now + 1) > now and key not in skipped
         ]
-        # A directory remains if it has hidden keys, which are not the file's.
-        left = [key for key, entry in self._extra.items() if not entry.is_dir]
+        # A directory remains if it has hidden keys, which are not the file's. A listing shows
+        # U+FFFD for bytes that are not UTF-8, so the deletion of such a name has missed.
+        left = [key for key, entry in self._extra.items() if not entry.is_dir or "\ufffd" in key]
         parts = [f"{plural(importer.written, 'key')} written"]
         for count, text in (
             (importer.deleted, "deleted"),
@@ -251,7 +252,7 @@ class TreeImport:
                 "another client is writing to it; stop that client and run the same command again"
             )
             if key in left and "\ufffd" in key:
-                cause = "its name is not UTF-8; pass its exact bytes to kvraftctl rm"
+                cause = "its name is not UTF-8; pass its exact bytes to kvraftctl rm --recursive"
             self._say(f"{self._program}: {key} differs from the file: {cause}")
         return EXIT_DIFFERENT if mismatched else 0
 

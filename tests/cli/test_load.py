@@ -51,15 +51,16 @@ def test_delete_is_previewed_and_spares_hidden_keys_and_neighbors(target):
     assert target.client.get("/s/dir/_hidden").value == "0"
 
 
-def test_delete_reports_a_name_that_is_not_utf8(target):
+@pytest.mark.parametrize("rest", ["", "?dir=true", "/child"])
+def test_delete_reports_a_name_that_is_not_utf8(target, rest):
     connection = HTTPConnection(target.url.removeprefix("http://"))
     with closing(connection):
-        connection.request("PUT", "/v2/keys/s/a%FF")
+        connection.request("PUT", "/v2/keys/s/a%FF" + rest)
         assert connection.getresponse().status == 201
     ran = load(target, "x: 1", "--delete")
     assert (ran.code, "its name is not UTF-8" in ran.err) == (1, True)
     assert "another client" not in ran.err
-    assert target.ctl("rm", "/s/a\udcff").code == 0
+    assert target.ctl("rm", "--recursive", "/s/a\udcff").code == 0
     assert load(target, "x: 1", "--delete").code == 0
 
 
