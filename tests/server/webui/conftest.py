@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -142,9 +143,10 @@ def go_to(page, fragment: str) -> None:
 
 
 def row(page, name):
-    return page.get_by_role("treeitem").filter(
-        has=page.locator(".name").and_(page.get_by_text(name, exact=True))
-    )
+    if name.endswith("/"):  # a directory's label may end with its size
+        escaped = re.escape(name).replace("/", r"\/")  # Playwright puts it between slashes
+        name = re.compile(rf"^{escaped}( [\d,]+)?$")
+    return page.get_by_role("treeitem", name=name, exact=True)
 
 
 def open_key(page, *names):
