@@ -27,16 +27,17 @@ LOCK: Final = Path(__file__).with_name("conda.lock")
 CHANNEL: Final = rattler.Channel("conda-forge")
 SUBDIRS: Final = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 # The build string excludes the free-threaded and the debug build.
-# 3.15 needs a newer SQLite, which was available for Arm only with ICU.
-PYTHON: Final = "python 3.14.* *_cp314"
+PYTHON: Final = "python 3.15.* *_cp315"
 # The long-term branch, supported until April 2030. Other branches get fixes for about a year.
 OPENSSL: Final = "openssl 3.5.*"
 # The oldest supported system, RHEL 8.
 HOST: Final = {"__glibc": "2.28", "__linux": "4.18", "__unix": "0"}
-# CPython's other dependencies serve modules that `build.py` removes. Readline is under the GPL.
-PACKAGES: Final = (
-    "python openssl bzip2 libexpat libffi liblzma libmpdec libsqlite libzlib"
-).split()
+# CPython's other dependencies serve modules that `build.py` removes.
+PACKAGES: Final = "python openssl bzip2 libexpat libffi liblzma libmpdec libzlib".split()
+# pyroute2 imports sqlite3. CPython's package requires the newest SQLite, which may exist only with
+# 40 MB of ICU, so SQLite is solved separately. `build.py` checks that the two work together.
+SQLITE: Final = "libsqlite"
+NO_ICU: Final = "icu <0"
 # Only their licenses are used: the wheels from PyPI contain this code, but not all its licenses.
 LICENSES_ONLY: Final = ("bcrypt", "cryptography", "libuv", "yaml")
 # Replaces the installation prefix in all files. OpenSSL loads its configuration, modules and CAs
@@ -57,13 +58,15 @@ async def upgrade() -> None:
         for name, version in HOST.items()
     ]
 
-    async def pins(subdir: str, specs: Sequence[str], names: Sequence[str]) -> list[str]:
+    async def pins(
+        subdir: str, specs: Sequence[str], names: Sequence[str], *constraints: str
+    ) -> list[str]:
         solution = await rattler.solve(
             [CHANNEL],
             specs,
             platforms=[subdir, "noarch"],
             virtual_packages=host,
-            constraints=["icu <0"],  # some builds of SQLite need this library of 40 MB
+            constraints=constraints,
         )
         records = {record.name.normalized: record for record in solution}
         found = [(name, records[name]) for name in names]
@@ -80,6 +83,7 @@ async def upgrade() -> None:
                 f"warning: {OPENSSL} does not resolve for {subdir}, so another branch is pinned;"
                 " run `make upgrade` with all of conda-forge before you build for that platform"
             )
+        lines += await pins(subdir, [SQLITE], [SQLITE], NO_ICU)
     lines += await pins(SUBDIRS["x86_64"], LICENSES_ONLY, LICENSES_ONLY)
     LOCK.write_text(HEADER + "".join(lines))
 
