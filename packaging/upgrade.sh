@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
 # Usage: upgrade.sh PYTHON. Renews constraints.txt, and then the archive's CPython and OpenSSL.
 #
-# The pins are the newest versions that accept the oldest supported Python, whichever Python runs
-# this script. uv resolves them, because pip evaluates environment markers only for the running
-# interpreter. uv ignores pip's configuration: to use a mirror, also set UV_DEFAULT_INDEX.
+# uv resolves the pins, because pip evaluates environment markers only for the running interpreter.
+# uv ignores pip's configuration: to use a mirror, also set UV_DEFAULT_INDEX.
 set -Eeuo pipefail
 python=${1:?usage: $0 PYTHON}
 [[ $python != */* || $python == /* ]] || python=$PWD/$python
@@ -12,9 +11,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 place=$(mktemp -d)
 trap 'rm -rf "$place"' EXIT
 
-# The oldest comes first. Each stands for its first release, such as 3.11.0: some packages need a
-# later patch release than a distribution has.
-mapfile -t versions < <(sed -n 's/^ *Programming Language :: Python :: \(3\.[0-9]*\)$/\1.0/p' setup.cfg)
+# The first release, such as 3.15.0: some packages need a later one than a distribution has.
+version=$(<.python-version).0
 # The systems that the archive supports.
 platforms=(x86_64-manylinux_2_28 aarch64-manylinux_2_28)
 # The tools after kvraft build the packages.
@@ -23,20 +21,18 @@ printf '%s\n' '.[dev]' auditwheel build patchelf py-rattler >"$place/requirement
 "$python" -m venv "$place/tools"
 "$place/tools/bin/pip" install --quiet --disable-pip-version-check uv
 
-# The first run chooses the versions. Each later run fails if a pin does not install on its system,
+# The first run chooses the versions. The second fails if a pin does not install on its system,
 # and adds the packages that only this system needs. Wheels are required, so that no installation
 # needs a compiler; python-etcd has no wheel, but is pure Python.
 touch "$place/pins"
-for version in "${versions[@]}"; do
-    for platform in "${platforms[@]}"; do
-        echo "--- resolving for Python $version on $platform"
-        "$place/tools/bin/uv" pip compile --quiet --no-header --no-annotate \
-            --python "$place/tools/bin/python" --python-version "$version" \
-            --python-platform "$platform" --constraints "$place/pins" \
-            --only-binary :all: --no-binary kvraft --no-binary python-etcd \
-            --no-emit-package kvraft "$place/requirements.in" >"$place/resolved"
-        LC_ALL=C sort -u -t = -k 1,1 -o "$place/pins" "$place/pins" "$place/resolved"
-    done
+for platform in "${platforms[@]}"; do
+    echo "--- resolving for Python $version on $platform"
+    "$place/tools/bin/uv" pip compile --quiet --no-header --no-annotate \
+        --python "$place/tools/bin/python" --python-version "$version" \
+        --python-platform "$platform" --constraints "$place/pins" \
+        --only-binary :all: --no-binary kvraft --no-binary python-etcd \
+        --no-emit-package kvraft "$place/requirements.in" >"$place/resolved"
+    LC_ALL=C sort -u -t = -k 1,1 -o "$place/pins" "$place/pins" "$place/resolved"
 done
 
 # Intel Macs need an older cryptography; see setup.cfg.
