@@ -10,7 +10,7 @@ from tests.released.members import restart, run_kvraft, run_under_leader
 from tests.released.v3_contents import V3, call
 
 TOO_OLD = "95761289"  # 0.12.0
-REFUSAL = f"2 and 1, but its peer speaks 0; upgrade the older one to {released.PREVIOUS} first"
+REFUSAL = "2 and 1, but its peer speaks 0; upgrade the older one to 0.17.0 first"
 CTL = "kvraft_cli.main"
 TTL_S = 600
 STALE_S = 3  # a stored deadline that is this old differs from a current one
