@@ -64,14 +64,15 @@ pytestmark = [
 
 
 def newer(debian: Debian) -> str:
-    """Build a later version of the package with one more setting; return its install command."""
+    """Build a later version of the package with changed templates; return its install command."""
     root = debian.root / "root"
     tree = root / "tree"
     subprocess.run(["dpkg-deb", "-R", root / "kvraft.deb", tree], check=True)
     control = tree / "DEBIAN" / "control"
     control.write_text(control.read_text().replace("\nVersion: ", "\nVersion: 9", 1))
-    with open(tree / "etc" / "kvraft" / "confd.env", "a") as settings:
-        settings.write("# of the next version\n")
+    for template in (tree / "usr/share/kvraft").iterdir():
+        with open(template, "a") as settings:
+            settings.write("# of the next version\n")
     command = ["dpkg-deb", "--root-owner-group", "-Znone", "-b", tree, root / "newer.deb"]
     subprocess.run(command, check=True, capture_output=True)
     return apt("install ./newer.deb")
@@ -116,12 +117,13 @@ def test_package_installs_upgrades_and_purges_without_unconfirmed_data_loss(debi
 
     # an upgrade keeps the settings, the data and the set of running services
     debian.do("echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/kvraft/kvraft.env")
+    settings = debian.do("cat /etc/kvraft/*")
     before = debian.systemctl("show", "--property=MainPID", "kvraft")
     debian.do(newer(debian))
     assert debian.systemctl("show", "--property=MainPID", "kvraft") != before
     assert debian.do("kvraftctl get /greeting") == "hello\n"
-    assert "ETCD_SNAPSHOT_COUNT=5000" in debian.do("cat /etc/kvraft/kvraft.env")
-    assert "next version" in debian.do("cat /etc/kvraft/confd.env")
+    assert debian.do("cat /etc/kvraft/*") == settings
+    assert "next version" in debian.do("cat /usr/share/kvraft/kvraft.env")
     assert [state(debian, unit) for unit in SERVICES[1:]] == ["inactive"] * 4
 
     # removed, and installed again
@@ -129,6 +131,7 @@ def test_package_installs_upgrades_and_purges_without_unconfirmed_data_loss(debi
     assert state(debian, "kvraft") == "inactive"
     assert debian.do("find /usr -name 'kvraft*'") == ""
     debian.do(apt("install ./kvraft.deb"))
+    assert debian.do("cat /etc/kvraft/*") == settings
     debian.do("systemctl start kvraft")
     assert debian.do("kvraftctl get /greeting") == "hello\n"
 
