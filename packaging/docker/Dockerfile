@@ -7,7 +7,7 @@
 # or with flags after the image name. compose.yml in this directory starts three members.
 # With ETCD_ENABLE_V3=true, it also runs the commands that were written for etcd's image.
 
-# Any Debian image whose python3 is 3.11 or newer, and has its headers and venv.
+# Any Debian image whose python3 is 3.15 or newer, and has its headers and venv.
 ARG BASE_IMAGE=docker.io/library/python:3.15-slim
 
 FROM $BASE_IMAGE AS build

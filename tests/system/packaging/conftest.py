@@ -33,12 +33,12 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def host(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Host]:
-    """The private host, with the image. Debian with its own Python stands in for the base image."""
+    """The private host, with the image. Debian with a Python stands in for the base image."""
     if reason := container_host.missing():
         pytest.skip(f"{reason}; CONTRIBUTING.md shows how to name your own Docker and cluster")
     (base,) = re.findall(r"ARG BASE_IMAGE=(.*)", (PACKAGING / "docker/Dockerfile").read_text())
     with container_host.booted(tmp_path_factory.mktemp("host"), clone) as made:
-        path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
+        path = container_host.BASE_IMAGE_PATH
         made.shell.do(f"docker import --change='ENV PATH={path}' /srv/base.tar {base}")
         with made.online():
             build_image(made.shell)

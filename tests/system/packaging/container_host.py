@@ -28,6 +28,10 @@ _DEBIAN: Final = """docker.io docker-cli docker-buildx docker-compose containern
     etcd-server catatonit iproute2 iptables nftables conntrack procps slirp4netns"""
 _CONDA: Final = """kubernetes-client=1.34.3 kubernetes-server=1.34.3 kubernetes-node=1.34.3
     coredns=1.8.4"""
+# Debian 13's own Python is too old for the image, so the base image gets conda-forge's.
+_PYTHON: Final = f"python={(ROOT / '.python-version').read_text().strip()}"
+_PYTHON_HOME: Final = "/opt/python"
+BASE_IMAGE_PATH: Final = f"/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:{_PYTHON_HOME}/bin"
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _ADDRESS: Final = "198.18.0.1"
 # No test reuses a volume, and all of them together claim fewer.
@@ -122,12 +126,15 @@ def _copy_pip_settings() -> None:
 def _install() -> None:
     """Download the host's system and the base image, unless an earlier run has done so."""
     note = SYSTEM / "packages"
-    if note.exists() and note.read_text().split() == [*_DEBIAN.split(), *_CONDA.split()]:
+    packages = f"{_DEBIAN} {_CONDA} {_PYTHON}"
+    if note.exists() and note.read_text().split() == packages.split():
         return
     shutil.rmtree(SYSTEM, ignore_errors=True)
     SYSTEM.mkdir(parents=True)
-    python = "--include=ca-certificates,python3-dev,python3-venv"
-    _run("unshare", "-m", "debootstrap", "--variant=minbase", python, SUITES[13], SYSTEM, MIRROR)
+    debootstrap = "unshare -m debootstrap --variant=minbase --include=ca-certificates"
+    _run(*debootstrap.split(), SUITES[13], SYSTEM, MIRROR)
+    conda = "micromamba create --yes --override-channels --channel=conda-forge --prefix"
+    _run(*conda.split(), f"{SYSTEM}{_PYTHON_HOME}", f"--relocate-prefix={_PYTHON_HOME}", _PYTHON)
     _copy_pip_settings()
     omitted = ("--exclude=./srv/*", "--exclude=*.deb", "--exclude=./var/lib/apt/lists/*")
     _run("tar", "-C", SYSTEM, *omitted, "-cf", SYSTEM / "srv/base.tar", ".")
@@ -136,9 +143,8 @@ def _install() -> None:
     (SYSTEM / "usr/sbin/policy-rc.d").chmod(0o755)
     apt = "env DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends"
     _run("chroot", SYSTEM, *apt.split(), *_DEBIAN.split())
-    conda = "micromamba create --yes --override-channels --channel=conda-forge --prefix"
     _run(*conda.split(), SYSTEM / "opt/conda", *_CONDA.split())
-    note.write_text(f"{_DEBIAN} {_CONDA}")
+    note.write_text(packages)
 
 
 @contextmanager
