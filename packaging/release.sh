@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Builds all release artifacts into dist. `make packages` passes the Pythons to build for.
+# release.sh PYTHON: builds all release artifacts into dist.
 #
 # Each wheel is installed into an empty environment, where a member must accept a write and an
 # observer must return it. The archive gets the same smoke test.
 set -Eeuo pipefail
+python=${1:?usage: $0 PYTHON}
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 place=$(mktemp -d)
@@ -17,13 +18,6 @@ say() { printf -- '--- %s\n' "$*"; }
 
 # quietly COMMAND...: its output is shown if it fails.
 quietly() { "$@" >"$place/log" 2>&1 || { cat "$place/log" >&2; exit 1; }; }
-
-# build PYTHON: a compiled wheel for it, tagged with the platforms it supports.
-build() {
-    quietly packaging/wheel.sh "$1" compiled "$place/built"
-    quietly auditwheel repair --wheel-dir dist "$place"/built/*.whl
-    rm -r "$place/built"
-}
 
 # try DIRECTORY BUILD: check that the commands there are this build, and work.
 try() {
@@ -42,31 +36,29 @@ try() {
     kill -TERM "$member" && wait "$member" || true
 }
 
-# try_wheel PYTHON WHEEL BUILD: install it alone.
+# try_wheel WHEEL BUILD: install it alone.
 try_wheel() {
     local home=$place/home
-    "$1" -m venv "$home"
-    quietly "$home/bin/pip" install "$2"
-    try "$home/bin" "$3"
+    "$python" -m venv "$home"
+    quietly "$home/bin/pip" install "$1"
+    try "$home/bin" "$2"
     rm -r "$home"
 }
 
 rm -rf dist
-python3 -m venv "$place/tools"
+"$python" -m venv "$place/tools"
 quietly "$place/tools/bin/pip" install auditwheel patchelf
 PATH=$place/tools/bin:$PATH
 
 say "building the source archive and the plain wheel"
-quietly packaging/wheel.sh python3 plain
-for python in "$@"; do
-    version=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-    say "building the compiled wheel for Python $version (a few minutes)"
-    build "$python"
-    say "testing both wheels on Python $version"
-    try_wheel "$python" dist/kvraft-*-py3-none-any.whl plain
-    try_wheel "$python" dist/kvraft-*-cp"${version/./}"-*.whl compiled
-done
-python3 packaging/archive/build.py
+quietly packaging/wheel.sh "$python" plain
+say "building the compiled wheel (a few minutes)"
+quietly packaging/wheel.sh "$python" compiled "$place/built"
+quietly auditwheel repair --wheel-dir dist "$place"/built/*.whl # tags it with its platforms
+say "testing both wheels"
+try_wheel dist/kvraft-*-py3-none-any.whl plain
+try_wheel dist/kvraft-*-cp3*.whl compiled
+"$python" packaging/archive/build.py
 try build/archive/kvraft/bin compiled
 if command -v dpkg-deb >/dev/null; then
     say "building the Debian packages"

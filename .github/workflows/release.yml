@@ -49,19 +49,11 @@ jobs:
     steps:
       # Without git, the checkout has no history.
       - run: apt-get update -qq && apt-get install -qq -y ca-certificates git
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the fault matrix upgrades from the previous release
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      # It installs conda-forge's build of Python.
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-version: 2.9.0-0
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-          generate-run-shell: false
-          post-cleanup: none
       # The runners have cgroup v2, so the next job runs this part.
       - run: make release ALLOW=containers
       - uses: actions/upload-artifact@v7
@@ -88,9 +80,12 @@ jobs:
       TEST_KUBECONFIG: /tmp/kubeconfig
       TEST_IMAGE: kvraft.invalid/tested:1
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
       - run: docker build -f packaging/docker/Dockerfile -t "$TEST_IMAGE" .
       - run: kind create cluster --kubeconfig "$TEST_KUBECONFIG" && kind load docker-image "$TEST_IMAGE"
       - run: make containers

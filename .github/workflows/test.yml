@@ -34,7 +34,7 @@ jobs:
       - &git
         run: apt-get update -qq && apt-get install -qq -y ca-certificates git
       - &checkout
-        uses: actions/checkout@v6
+        uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests check out earlier releases
           persist-credentials: false
@@ -91,44 +91,25 @@ jobs:
             build/search
             build/jepsen-*
 
-  # The job `test` uses Debian 12's Python 3.11.
-  pythons:
-    runs-on: ubuntu-24.04
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.13", "3.14", "3.15"]
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
-      - run: make pythons PYTHONS=${{ matrix.python }}
-
   macos:
     runs-on: macos-15
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make test
       - run: make unit ARGS='tests/system/portable tests/testing'
 
   # The tests of `make wine`, on the real system.
   windows:
     runs-on: windows-2025
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.15"]
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: python -m pip install -c constraints.txt -r tests/system/portable/requirements.txt -e .
       - run: python -m pytest -q tests/system/portable tests/testing

@@ -7,11 +7,19 @@ runs:
     # The targets install the other Debian packages with .ci/install.
     - shell: bash
       run: |
-        apt-get install -qq -y binutils curl gcc make procps python3-dev python3-venv
+        apt-get install -qq -y binutils curl gcc make procps python3-venv
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
-    # The interpreters of actions/setup-python need the newer C library of the runner.
+    # The interpreters of actions/setup-python need the newer C library of the runner. uv installs
+    # the version in .python-version, outside root's home, so that the user postgres can run it.
     - shell: bash
+      env:
+        UV_PYTHON_BIN_DIR: /usr/local/bin
+        UV_PYTHON_INSTALL_DIR: /opt/python
       run: |
         python3 -m venv /opt/uv
-        /opt/uv/bin/pip install --quiet uv==0.13.15
-        UV_PYTHON_BIN_DIR=/usr/local/bin /opt/uv/bin/uv python install 3.12 3.13 3.14 3.15
+        /opt/uv/bin/pip install --quiet uv==0.14.1
+        /opt/uv/bin/uv python install
+    # For the linter of the web UI, and the v3 client etcd3.
+    - uses: actions/setup-node@v7
+      with:
+        node-version: 26

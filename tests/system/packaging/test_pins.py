@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import configparser
 import re
-from importlib import metadata
+import runpy
+import sys
+from importlib import import_module, metadata
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +18,7 @@ from packaging.utils import canonicalize_name
 
 ROOT: Final = Path(__file__).parents[3]
 SETUP: Final = (ROOT / "setup.cfg").read_text()
-PYTHONS: Final = re.findall(r"Python :: (3\.\d+)", SETUP)
+PYTHON: Final = (ROOT / ".python-version").read_text().strip()
 
 
 def requirements(text: str) -> list[Requirement]:
@@ -27,9 +30,34 @@ def pins() -> dict[str, Requirement]:
     return {canonicalize_name(pin.name): pin for pin in pinned}
 
 
-@pytest.mark.parametrize("python", PYTHONS)
-def test_pins_accept_the_first_release_of_each_supported_python(python: str) -> None:
-    """Debian 12 stays at 3.11.2, so a pin that needs a later 3.11 does not install there."""
+@pytest.mark.parametrize(
+    ("file", "pattern"),
+    [
+        ("setup.cfg", r"(?:Python :: |python_requires = >=)(3\.\d+)"),
+        ("setup.py", r"MINIMUM_PYTHON.*\((3, \d+)"),
+        ("Makefile", r"(?:version_info < \(|[Pp]ython ?)(3(?:\.|, )\d+)"),
+        ("packaging/archive/conda.lock", r" python (3\.\d+)"),
+        ("packaging/docker/Dockerfile", r"python:(3\.\d+)"),
+    ],
+)
+def test_the_build_uses_one_python(file: str, pattern: str) -> None:
+    named = re.findall(pattern, (ROOT / file).read_text())
+    assert {version.replace(", ", ".") for version in named} == {PYTHON}
+
+
+def test_setup_tells_an_old_python_which_one_is_required(monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = ast.parse((ROOT / "setup.py").read_text(), feature_version=(3, 9))
+    assert not any(getattr(node, "is_lazy", False) for node in ast.walk(tree))
+    message = f"kvraft needs Python {PYTHON} or newer, but found Python 3.14.8"
+    import_module("setuptools.command.build_ext")  # it must see the true version
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "version_info", (3, 14, 8, "final", 0))
+        with pytest.raises(SystemExit, match=message):
+            runpy.run_path(str(ROOT / "setup.py"))
+
+
+def test_pins_accept_the_first_release_of_the_supported_python() -> None:
+    """A distribution stays at one patch release, so a pin must not need a later one."""
     pinned = pins()
     # Only the metadata of installed versions is available without a network.
     needs = {
@@ -39,7 +67,7 @@ def test_pins_accept_the_first_release_of_each_supported_python(python: str) -> 
         and installed.version in pinned[name].specifier
     }
     assert "pytest" in needs
-    assert not {name: str(need) for name, need in needs.items() if f"{python}.0" not in need}
+    assert not {name: str(need) for name, need in needs.items() if f"{PYTHON}.0" not in need}
 
 
 def test_the_tools_that_build_packages_are_pinned() -> None:

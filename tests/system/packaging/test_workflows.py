@@ -50,7 +50,7 @@ def built_on(machine: str, debian_architecture: str) -> list[str]:
         "SHA256SUMS",
         "kvraft-1.0.tar.gz",
         "kvraft-1.0-py3-none-any.whl",
-        f"kvraft-1.0-cp314-cp314-manylinux_2_28_{machine}.whl",
+        f"kvraft-1.0-cp315-cp315-manylinux_2_28_{machine}.whl",
         f"kvraft-1.0-linux-{machine}.tar.gz",
         f"kvraft_1.0_{debian_architecture}.deb",
         "kvraft-coreos-names_1.0_all.deb",
@@ -69,14 +69,12 @@ def test_workflow_runs_only_targets_and_scripts_that_exist(workflow: Path) -> No
     assert all((ROOT / script).exists() for script in scripts)
 
 
-def test_each_declared_python_is_tested_and_released() -> None:
-    oldest, *others = re.findall(r"Python :: (3\.\d+)", (ROOT / "setup.cfg").read_text())
-    assert "3.14" in others
-    assert f"\nPYTHONS ?= {' '.join(others)}\n" in (ROOT / "Makefile").read_text()
-    jobs = TEST["jobs"]
-    assert (oldest, jobs["test"]["container"]["image"]) == ("3.11", "debian:12")
-    assert jobs["pythons"]["strategy"]["matrix"]["python"] == others
-    assert f"python install {' '.join(others)}\n" in PREPARE.read_text()
+def test_each_job_with_a_checkout_installs_the_projects_python() -> None:
+    assert "uv python install\n" in PREPARE.read_text()  # which reads .python-version
+    for job in (*TEST["jobs"].values(), *RELEASE["jobs"].values()):
+        if steps_using("checkout", job) and not steps_using("actions/prepare", job):
+            [setup] = steps_using("setup-python", job)
+            assert setup["with"] == {"python-version-file": ".python-version"}
 
 
 @pytest.mark.parametrize("workflow", WORKFLOWS, ids=lambda workflow: workflow.stem)
@@ -107,9 +105,9 @@ def test_debian_job_is_prepared_and_keeps_its_logs_after_a_failure(
 
 def test_debian_jobs_have_the_programs_that_the_targets_do_not_install() -> None:
     [packages] = re.findall(r"apt-get install (.*)", PREPARE.read_text())
-    assert {"binutils", "curl", "gcc", "make", "python3-dev", "python3-venv"} <= {*packages.split()}
+    assert {"binutils", "curl", "gcc", "make", "python3-venv"} <= {*packages.split()}
+    assert steps_using("setup-node", yaml.safe_load(PREPARE.read_text())["runs"])
     assert steps_using("setup-micromamba", TEST["jobs"]["nightly"])
-    assert steps_using("setup-micromamba", RELEASE["jobs"]["build"])
 
 
 def test_a_release_waits_for_the_fixed_seeds_and_not_for_the_search() -> None:
@@ -213,6 +211,6 @@ def test_the_package_description_has_no_relative_link_or_image(
 
 
 def test_a_release_needs_no_pip_outside_a_virtual_environment() -> None:
-    """The workflow's Python is Debian's, which has pip only there."""
+    """A distribution's Python may have pip only there."""
     for script in (ROOT / "packaging").rglob("*.sh"):
         assert " -m pip " not in script.read_text(), script
