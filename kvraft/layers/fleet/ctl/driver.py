@@ -28,12 +28,12 @@ class NoFleetd(DriverError):
 class UnitStatus(NamedTuple):
     """The output of `systemctl status` for a unit, and its exit status.
 
-    `machine` is the machine that responded; "" if an older fleetd does not report it.
+    `machine` is the machine that responded.
     """
 
     text: str
     code: int
-    machine: str = ""
+    machine: str
 
 
 class Driver(Protocol):

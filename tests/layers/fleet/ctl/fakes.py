@@ -9,7 +9,7 @@ from kvraft.layers.fleet import names, requirements
 from kvraft.layers.fleet.constraints import local_units
 from kvraft.layers.fleet.ctl import main
 from kvraft.layers.fleet.ctl.context import Clock
-from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus
 from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.scheduler import Schedule, plan
 from kvraft.layers.fleet.unit_file import parse
@@ -28,7 +28,8 @@ class FakeFleet:
     """Implements `kvraft.layers.fleet.ctl.driver`; the engine and the agents run in `sleep`.
 
     `final_states` overrides the state that a unit reaches after it starts. If `down` is set, every
-    request fails with that error. `statuses` has the status texts of the connected machine.
+    request fails with that error. `statuses` has the units' status texts and exit statuses on the
+    `connected` machine, which by default is each unit's own.
     """
 
     def __init__(self, *machines):
@@ -40,6 +41,7 @@ class FakeFleet:
         self.leader = ""
         self.tails = {}
         self.statuses = {}
+        self.connected = ""
         self.now_s = 0.0
         self._due_s = {}
         self._actions = {}
@@ -107,7 +109,9 @@ class FakeFleet:
         return self.tails.get(name)
 
     def local_status(self, name):
-        return self.statuses.get(name)
+        if name not in self.statuses:
+            return None
+        return UnitStatus(*self.statuses[name], self.connected or self.units[name].target)
 
     def local_journal(self, name, query, write):
         write(f"{name} {' '.join(query.values())}\n".encode())

@@ -98,8 +98,8 @@ def test_roll_detects_restart_loop(fleet, files, monkeypatch):
     fleet.run("web.service")
     (files / "web.service").write_text("[Service]\nExecStart=/bin/new\nRestart=always\n")
 
-    def status(_name):
-        return UnitStatus(f"Main PID: {int(fleet.now_s)} (new)\n", 0)
+    def status(name):
+        return UnitStatus(f"Main PID: {int(fleet.now_s)} (new)\n", 0, fleet.units[name].target)
 
     monkeypatch.setattr(fleet, "local_status", status)
     assert fleetctl(fleet, "roll", "web.service") == (
@@ -122,7 +122,7 @@ def test_roll_detects_restart_loop(fleet, files, monkeypatch):
 def test_run_prints_job_output_and_returns_its_exit_status(fleet, files, end, main, code):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
     fleet.final_states["job.service"] = ("loaded", end, "dead")
-    fleet.statuses["job.service"] = UnitStatus(main, 3)
+    fleet.statuses["job.service"] = main, 3
     result = fleetctl(fleet, "run", "--rm", "job", "--lines=4")
     assert result == (code, "job.service 4 cat\n", "")
     assert not fleet.units
@@ -144,7 +144,7 @@ def test_run_accepts_listed_statuses_unless_terminated(fleet, files, values, sta
     options = "".join(f"SuccessExitStatus={value}\n" for value in values)
     (files / "job.service").write_text(f"[Service]\nExecStart=/bin/job\n{options}")
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
-    fleet.statuses["job.service"] = UnitStatus(f"Main PID: 7 (code=exited, status={status})", 3)
+    fleet.statuses["job.service"] = f"Main PID: 7 (code=exited, status={status})", 3
     assert fleetctl(fleet, "run", "job").code == code
 
 
@@ -160,7 +160,7 @@ def test_run_accepts_listed_statuses_unless_terminated(fleet, files, values, sta
 def test_run_fails_if_the_unit_fails_although_its_main_process_succeeds(fleet, files, status):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\nSuccessExitStatus=3\n")
     fleet.final_states["job.service"] = ("loaded", "failed", "failed")
-    fleet.statuses["job.service"] = UnitStatus(status, 3)
+    fleet.statuses["job.service"] = status, 3
     result = fleetctl(fleet, "run", "job")
     assert (result.code, "job.service has failed: " in result.err) == (1, True)
 
@@ -221,7 +221,7 @@ def test_repeated_roll_does_not_pass_a_failed_unit_until_it_is_stopped(fleet, fi
 def test_start_and_roll_leave_a_finished_job_alone(fleet, files, end):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
     fleet.final_states["job.service"] = ("loaded", *end)
-    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.statuses["job.service"] = "", 3
     fleetctl(fleet, "run", "job")
     job = fleet.units["job.service"]
     assert (job.desired, job.once) == (DesiredState.LAUNCHED, 1)
@@ -235,7 +235,7 @@ def test_run_neither_ends_nor_stops_a_job_that_waits_for_another_unit(files):
     fleet = FakeFleet(Machine("aaaaaaaa11", "10.0.0.1"))
     fleet.final_states["db.service"] = ("loaded", "activating", "start")
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
-    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.statuses["job.service"] = "", 3
     fleet.run("db.service")
     (files / "job.service").write_text("[Unit]\nAfter=db.service\n[Service]\nExecStart=/bin/job\n")
     assert "is not finished after 9 s" in fleetctl(fleet, "run", "--rm", "--timeout=9s", "job").err
@@ -247,7 +247,7 @@ def test_run_neither_ends_nor_stops_a_job_that_waits_for_another_unit(files):
 @pytest.mark.ci
 def test_run_does_not_report_the_outcome_of_a_destroyed_run(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
-    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.statuses["job.service"] = "", 3
     fleet.final_states["job.service"] = ("loaded", "failed", "failed")
     assert fleetctl(fleet, "run", "--rm", "job").code == 1
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
@@ -280,7 +280,7 @@ def test_run_warns_if_the_daemon_cannot_prevent_a_rerun(fleet, files):
 def test_run_reads_the_result_from_the_status(fleet, files, option, status, code):
     (files / "job.service").write_text(f"[Service]\nExecStart=/bin/job\n{option}\n")
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
-    fleet.statuses["job.service"] = UnitStatus(status, 3)
+    fleet.statuses["job.service"] = status, 3
     assert fleetctl(fleet, "run", "job").code == code
 
 
@@ -289,7 +289,7 @@ def test_run_reads_the_result_from_the_status(fleet, files, option, status, code
 def test_run_fails_if_its_job_stops_with_a_required_unit(fleet, files, option, code):
     fleet.run("db.service")
     (files / "job.service").write_text(f"[Unit]\n{option}=db.service\n")
-    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.statuses["job.service"] = "", 3
     fleet.later(3, lambda: fleet.set_desired_state("db.service", DesiredState.LOADED))
     fleet.later(
         4, lambda: fleet.final_states.update({"job.service": ("loaded", "inactive", "dead")})
@@ -306,7 +306,7 @@ def test_run_tells_the_move_of_an_earlier_job_from_a_stop(fleet, files, once, ta
     fleet.run(prep)
     fleet.units[prep] = replace(fleet.units[prep], once=once)
     (files / "job.service").write_text(f"[Unit]\nRequires={prep}\n[X-Fleet]\nMachineOf={prep}\n")
-    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.statuses["job.service"] = "", 3
     loaded = replace(fleet.units[prep], desired=DesiredState.LOADED, once=0, target=target)
     fleet.later(3, lambda: fleet.units.update({prep: loaded}))
     fleet.later(
@@ -321,7 +321,7 @@ def test_run_tells_the_move_of_an_earlier_job_from_a_stop(fleet, files, once, ta
 def test_run_rejects_a_job_whose_failure_systemd_discards(fleet, files, mode, code, is_submitted):
     (files / "job.service").write_text(f"[Unit]\nCollectMode={mode}\n")
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
-    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.statuses["job.service"] = "", 3
     if is_submitted:
         fleetctl(fleet, "submit", "job")
         (files / "job.service").unlink()

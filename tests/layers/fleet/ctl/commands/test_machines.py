@@ -11,7 +11,6 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.layers.fleet.ctl.driver import UnitStatus
 from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl, serving_once
 from tests.layers.fleet.fleets import write_script
@@ -74,7 +73,7 @@ def test_status_of_remote_unit_uses_ssh_and_returns_its_exit_status(
 
 
 def test_status_and_journal_use_api_of_connected_machine(fleet):
-    fleet.statuses["near.service"] = UnitStatus("near.service - fine\n", 0)
+    fleet.statuses["near.service"] = "near.service - fine\n", 0
     assert run(fleet, "status", "near") == (0, "near.service - fine\n", "")
     assert run(fleet, "journal", "near", "-f", "--output=cat").out == "near.service 10 cat true\n"
 
@@ -84,7 +83,7 @@ def test_status_uses_api_advertised_by_remote_machine(fleet, tmp_path, capfd):
     fleet.machines[REMOTE] = replace(remote, api_url=f"unix://{tmp_path}/fleet.sock")
     lines = "far@1.service - fine\n"
     with serving_once(
-        f"{tmp_path}/fleet.sock", http_response(200, lines, X_Exit_Status=3)
+        f"{tmp_path}/fleet.sock", http_response(200, lines, X_Exit_Status=3, X_Machine_Id=REMOTE)
     ) as request:
         assert run(fleet, "status", "far@1") == (3, lines, "")
         assert request.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
@@ -110,7 +109,8 @@ def test_lab_machine_is_contacted_only_from_inside_the_lab(
 
 def test_status_and_journal_of_global_unit_cover_all_machines(tools, fleet, capfd):
     """The connected machine reports only its own unit; the other is reached over ssh."""
-    fleet.statuses["everywhere.service"] = UnitStatus("here - fine\n", 0, LOCAL)
+    fleet.connected = LOCAL
+    fleet.statuses["everywhere.service"] = "here - fine\n", 0
     result = run(fleet, "status", "everywhere")
     assert (result.code, result.out.splitlines()) == (
         0,
@@ -142,7 +142,8 @@ def test_status_and_journal_of_global_unit_cover_all_machines(tools, fleet, capf
 
 def test_journal_of_global_unit_continues_if_one_machine_is_unreachable(tools, fleet, monkeypatch):
     monkeypatch.setenv("EXIT", "255")
-    fleet.statuses["everywhere.service"] = UnitStatus("", 0, LOCAL)
+    fleet.connected = LOCAL
+    fleet.statuses["everywhere.service"] = "", 0
     result = run(fleet, "journal", "everywhere")
     assert (result.code, result.out.splitlines()[0]) == (
         255,
