@@ -1,4 +1,4 @@
-"""Members of the previous peer protocol work beside today's, and older ones are refused."""
+"""Members of the previous release work beside today's; older members and observers are refused."""
 
 import subprocess
 
@@ -9,8 +9,8 @@ from jepsen_like.cluster.members import KVRAFT, Cluster, wait_until
 from tests.released.members import restart, run_kvraft, run_under_leader
 from tests.released.v3_contents import V3, call
 
-TOO_OLD = "95761289"  # 0.12.0
-REFUSAL = "2 and 1, but its peer speaks 0; upgrade the older one to 0.17.0 first"
+TOO_OLD = "4a9ee21e"  # 0.17.0
+REFUSAL = f"protocol 2, but its peer speaks 1; upgrade the older one to {released.PREVIOUS} first"
 CTL = "kvraft_cli.main"
 TTL_S = 600
 STALE_S = 3  # a stored deadline that is this old differs from a current one
@@ -26,6 +26,10 @@ def command_of(commit, tmp_path):
 def wait_for_refusal(members):
     for member in members:
         wait_until("it logs the refusal", lambda one=member: REFUSAL in one.log_file.read_text())
+
+
+def members_at(member):
+    return member.call("GET", "/v2/members").body["members"]
 
 
 def value_at(member):
@@ -84,8 +88,48 @@ def test_a_new_member_of_an_older_cluster_exits_without_advising_a_recovery(tmp_
             [*new.arguments(), *flags], capture_output=True, text=True, check=False
         )
         assert done.returncode == 1
-        assert REFUSAL in done.stderr.splitlines()[-1]
+        assert done.stderr.endswith(f"upgrade its cluster to {released.PREVIOUS} first\n")
         assert "force-new-cluster" not in done.stderr
+        assert len(members_at(old)) == (2 if way == "member add" else 1)
+
+
+@pytest.mark.slow
+def test_an_older_new_member_is_refused_until_it_is_upgraded(tmp_path):
+    with Cluster(KVRAFT, 2, tmp_path) as cluster:
+        new, old = cluster.members
+        new.initial_cluster = f"{new.name}={new.peer_url}"
+        new.start()
+        new.wait_ready()
+        old.command = command_of(TOO_OLD, tmp_path)
+        old.extra_flags = ("--initial-cluster=", f"--join={new.client_url}")
+        old.start()
+        wait_for_refusal(cluster.members)
+        assert new.call("PUT", "/v2/keys/k", {"value": "kept"}).status == 201
+        assert sorted(member["name"] for member in members_at(new)) == ["", new.name]
+        restart(old)
+        old.wait_ready()
+        assert value_at(old) == "kept"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("observer_is_old", [False, True])
+def test_an_observer_and_its_source_refuse_an_older_release(tmp_path, observer_is_old):
+    old = command_of(TOO_OLD, tmp_path)
+    with Cluster(KVRAFT if observer_is_old else old, 2, tmp_path) as cluster:
+        source, observer = cluster.members
+        source.initial_cluster = observer.initial_cluster = f"{source.name}={source.peer_url}"
+        source.start()
+        source.wait_ready()
+        assert source.call("PUT", "/v2/keys/k", {"value": "kept"}).status == 201
+        observer.command = old if observer_is_old else KVRAFT
+        observer.extra_flags = ("--proxy=observe",)
+        observer.name = "observer"
+        observer.start()
+        wait_for_refusal([observer])
+        assert observer.call("GET", "/v2/keys/k").status != 200
+        restart(observer if observer_is_old else source)
+        observer.wait_ready()
+        assert value_at(observer) == "kept"
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire, to_previous_protocol
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from tests.core.replica.replicas import ELECTION_TICKS, led_by_one
 
 NEW, OTHER = "http://127.0.0.1:7777", "http://127.0.0.1:7778"
@@ -81,7 +81,7 @@ def test_only_one_of_two_concurrent_learners_is_added_and_removal_leaves_no_reco
     assert not [name for name in cluster[1].store.records() if name.endswith(b"/role")]
 
 
-def test_promotion_keeps_its_meaning_in_the_previous_protocol():
+def test_a_follower_forwards_a_promotion_to_the_leader():
     cluster = led_by_one()
     learner = add_learner(cluster).id
     cluster.drop = lambda frame: type(frame) is ChangeRequest
@@ -90,9 +90,7 @@ def test_promotion_keeps_its_meaning_in_the_previous_protocol():
     frame = cluster.lost[-1]
     assert frame.kind == ConfChangeKind.PROMOTE
     assert frame_from_wire(FRAME_NUMBERS[ChangeRequest], frame) == frame
-    downgraded = to_previous_protocol(frame)
-    assert downgraded.kind == ConfChangeKind.ADD_LEARNER
-    cluster[1].receive(downgraded)
+    cluster[1].receive(frame)
     cluster.tick(2)
     assert done.outcome.reason is ChangeRejection.LEARNER_NOT_READY
 

@@ -7,11 +7,13 @@ import pytest
 import pytest_asyncio
 
 from jepsen_like.cluster.members import free_ports
+from kvraft import __version__
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.server.bootstrap import running_cluster
 from kvraft.server.bootstrap.peer_documents import (
     CALLERS_PATH,
     MAX_HEADER_BYTES,
+    REPORT_PATH,
     NotServed,
     PeerDocument,
     fetch,
@@ -42,6 +44,7 @@ class FakePeer(Scripted):
         self.stream = UPGRADE_RESPONSE
         self.callers = []
         self.published = []
+        self.report = {"version": __version__}
         self.unresponsive = False
         self.is_kvraft = True
         self.raw = None
@@ -64,9 +67,9 @@ class FakePeer(Scripted):
         if seen.target == "/members":
             document = self.members
         elif seen.target == CALLERS_PATH:
-            document = {"callers": self.callers}
-            if self.published is not None:
-                document["published"] = self.published
+            document = {"callers": self.callers, "published": self.published}
+        elif seen.target == REPORT_PATH:
+            document = self.report
         return http_response(
             200, document if self.raw is None else self.raw, X_Etcd_Cluster_Id="c1"
         )
@@ -152,9 +155,15 @@ async def test_added_member_that_has_only_connected_may_join(peer):
 
 
 async def test_joining_a_cluster_that_is_too_old_names_the_release_to_install(peer):
-    peer.published = None
-    with pytest.raises(JoinError, match=r"upgrade the older one to 0\.17\.0 first"):
+    peer.report = {"version": "0.17.0"}
+    with pytest.raises(JoinError, match=r"upgrade its cluster to 0\.18\.0 first"):
         await running_cluster.join(flags(peer.url), "own", None)
+
+
+@pytest.mark.parametrize("report", [{"version": "0.18.0"}, {"version": None}, {}, [], b"no JSON"])
+async def test_only_the_report_of_an_older_release_prevents_a_join(peer, report):
+    peer.report = report
+    assert (await running_cluster.join(flags(peer.url), "own", None)).identity == (2**63, CLUSTER)
 
 
 async def test_taking_the_place_of_an_etcd_member_suggests_a_restore(peer):

@@ -45,9 +45,9 @@ async def test_a_difference_names_both_values(own, theirs, expected):
 
 @pytest.mark.parametrize(
     "report",
-    [b'{"version": "0.5.0"}', b"", b"[]", b'{"settings": {"--election-timeout": "x"}}'],
+    [b"{}", b"", b"[]", b'{"settings": {"--election-timeout": "x"}}'],
 )
-async def test_an_earlier_or_malformed_report_causes_no_warning(report):
+async def test_a_malformed_report_causes_no_warning(report):
     assert await compare("", report) == []
 
 

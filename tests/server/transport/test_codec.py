@@ -23,8 +23,8 @@ from kvraft.core.raft.message import (
 from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.core.replica.renewals import LeaseReply, LeaseRequest
 from kvraft.lib import limits
-from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire, to_previous_protocol
-from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.transport.codec import FrameDecoder, MalformedFrame
 from tests.server.transport.members import as_record, encode
 
 APPEND = Append(2, 1, 7, 10, 6, 9, [Entry(7, 11, 0, b"x" * 100), Entry(7, 12, 1, b"y")], 5)
@@ -168,12 +168,8 @@ def test_every_flipped_bit_is_detected() -> None:
 
 
 @pytest.mark.parametrize("kind", [PreVoteReply, VoteReply])
-def test_only_the_current_protocol_carries_a_voters_estimate(kind):
-    frame, codec = (
-        kind(2, 1, 7, True, 5, 6, 0, 99),
-        FrameEncoder(FRAME_NUMBERS, to_previous_protocol),
-    )
-    assert list(FrameDecoder(frame_from_wire).feed(codec.encode([frame]))) == [frame]
-    old = codec.encode([frame], previous_protocol=True)
-    assert list(FrameDecoder(lambda _, fields: fields).feed(old)) == [frame[:7]]
-    assert list(FrameDecoder(frame_from_wire).feed(old)) == [frame._replace(estimate=0)]
+def test_a_reply_to_a_candidate_must_carry_the_voters_estimate(kind):
+    frame = kind(2, 1, 7, True, 5, 6, 0, 99)
+    assert decode(encode(frame)) == [frame]
+    with pytest.raises(MalformedFrame):
+        frame_from_wire(FRAME_NUMBERS[kind], frame[:-1])
