@@ -5,8 +5,6 @@ hello, but always with the same key, and neither parses the certificate nor veri
 The server does all its usual work. The names are those of RFC 8446, section 7. It is not secure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -6,8 +6,6 @@ counts with its start; Python code and running programs count without, except fl
 A peer does the same job with the same input. Fails only if a job's result is wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import re
@@ -48,7 +46,7 @@ VALUE: Final = Size(1, 50_000)
 USERS: Final = Size(10, 20_000)
 UNITS: Final = Size(300, 300)
 
-Usages = dict[str, dict[str, dict[str, float]]]  # by size and side
+type Usages = dict[str, dict[str, dict[str, float]]]  # by size and side
 
 
 class Row(NamedTuple):

@@ -1,7 +1,5 @@
 """What a job of `calls` works with: seeded inputs, members, and programs whose usage is taken."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

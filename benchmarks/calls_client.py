@@ -4,8 +4,6 @@ Each prints its result, and then its CPU time without imports and inputs. Only o
 imported, so that the other does not count as memory. FILE has values by key, or a watch's `index`.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import sys
@@ -16,7 +14,11 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-Jobs = Mapping[str, Callable[[], object]]
+lazy import kvraft
+lazy from kvraft.layers.fleet import requirements, scheduler, unit_file
+lazy from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
+
+type Jobs = Mapping[str, Callable[[], object]]
 
 SERVICES: Final = 20
 UNITS_PER_MACHINE: Final = 10
@@ -31,8 +33,6 @@ CONSTRAINTS: Final[tuple[tuple[str, str], ...]] = (
 
 
 def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
-    import kvraft
-
     client = kvraft.SyncClient(url)
     client.version()
 
@@ -99,9 +99,6 @@ def python_etcd_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
 
 
 def scheduler_jobs(_url: str, _root: str, values: dict[str, str]) -> Jobs:
-    from kvraft.layers.fleet import requirements, scheduler, unit_file
-    from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
-
     count = max(2, len(values) // UNITS_PER_MACHINE)
     hosts = [Machine(f"{n:032x}", "", {"role": ("web", "db")[n % 2]}) for n in range(count)]
     fleets = []

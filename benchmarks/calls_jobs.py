@@ -1,7 +1,5 @@
 """The jobs of `calls`. Each prepares its input, runs the measured program last, and checks it."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client
@@ -19,7 +17,7 @@ from jepsen_like.cluster.members import FORM, LOCALHOST, Member, Observer, Proxy
 from kvraft.layers.fleet import records, unit_file
 from kvraft.layers.fleet.model import Machine, UnitState
 
-Requests = list[tuple[str, str, str]]  # methods, paths and bodies
+type Requests = list[tuple[str, str, str]]  # methods, paths and bodies
 
 CLIENT: Final = Path(__file__).with_name("calls_client.py")
 ROLES: Final = 5

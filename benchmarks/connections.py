@@ -1,7 +1,5 @@
 """Watchers that cost little CPU: each sends one request, and then only counts its events."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

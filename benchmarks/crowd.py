@@ -9,8 +9,6 @@ The phases are: only renewals; changes of the shared key; the leader's death. Th
 clients connects to one member of a new cluster at the same moment.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -56,7 +54,7 @@ POLL_S: Final = 0.05  # does not limit the precision, since clients note their o
 EXPIRY_S: Final = 2.0  # beyond the TTL, until both servers have deleted an expired key
 SERVED: Final = "storm: clients served"  # the only figure of which more is better
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 async def until(condition: Callable[[], bool], what: str) -> None:

@@ -1,7 +1,5 @@
 """The clients of the benchmark `crowd`, for both APIs. Failed requests raise OSError."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -5,8 +5,6 @@ delay, and calls the leader and a follower. A write or a linearizable read needs
 trip between members.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -52,7 +50,7 @@ REQUESTS: Final = {
     "Lease renewal": renew(V3, 0)._replace(body=prefixed(encode(LeaseRef(LEASES[0]))), markers=1),
 }
 
-Latencies = dict[str, dict[str, float]]
+type Latencies = dict[str, dict[str, float]]
 """The median in ms, by request and by the role of the member that is called."""
 
 

@@ -6,8 +6,6 @@ Poisson process, which does not wait for responses. The servers take turns, and 
 requests. The v2 rows run without `--enable-v3`, and the v3 rows on clusters of their own.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

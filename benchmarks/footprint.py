@@ -5,8 +5,6 @@ the launch of a stopped member to its first response for a key. Memory per key i
 resident memory, including a value of 100 bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Iterator, Sequence

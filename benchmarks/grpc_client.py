@@ -1,7 +1,5 @@
 """A minimal gRPC client for bulk loads, which costs little CPU."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import struct

@@ -6,8 +6,6 @@ the workers and the waiting jobs. Finally it measures quiet watches, each with a
 Fails unless `Client` finishes twice as many jobs per second as kazoo.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -20,6 +18,8 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final
+
+lazy from kazoo.client import KazooClient
 
 from benchmarks.runner import (
     MissingProgram,
@@ -67,8 +67,6 @@ def _open_queue(side: str, addresses: str, name: str) -> Iterator[tuple[Any, Cal
             client.version()
             yield ours, finish
         return
-    from kazoo.client import KazooClient
-
     kazoo = KazooClient(addresses)
     kazoo.start(timeout=120)
     theirs = kazoo.LockingQueue(name)

@@ -14,8 +14,6 @@ runs twice; the second time it is suspended until the overwrites are done. Then 
 restored from etcd's first file, and started. A stall is the longest wait of a probe.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

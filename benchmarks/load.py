@@ -1,7 +1,5 @@
 """Writes a given number of v2 keys as fast as possible."""
 
-from __future__ import annotations
-
 import socket
 import urllib.parse
 from collections.abc import Callable

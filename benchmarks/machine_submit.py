@@ -3,8 +3,6 @@
 The machine is a counter, so nearly all the work is kvraft's. Each row runs in a new process.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -7,8 +7,6 @@ acknowledgement of a write sent after it. The member is then restarted, and the 
 until it follows. Needs a quiet machine. Fails if kvraft's median or p99 exceeds a tenth of etcd's.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -62,7 +60,7 @@ async def put(member: Member, number: int) -> bool:
                 status = (await reader.readline()).split()
             finally:
                 writer.transport.abort()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     return len(status) > 1 and status[1] in (b"200", b"201")
 

@@ -6,8 +6,6 @@ that is sent to the new member passes a throttled link. Fails unless it becomes 
 most one snapshot, with the same data as the leader.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 Both servers run on the same disk with the same flags, and are known only by their command lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math
@@ -17,7 +15,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from benchmarks.load import KEYS, load_keys
 from jepsen_like.cluster import etcd35
@@ -31,9 +29,6 @@ FLAGS: Final = ("--snapshot-count", "10000")
 FLAGS_MANY_KEYS: Final = ("--snapshot-count", "100000")
 SETTLE_S: Final = 1.0  # elections, first snapshots and the loader's last writes are over
 SYNC_SAMPLES: Final = 50
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 
 class MissingProgram(Exception):
@@ -100,7 +95,7 @@ def worker_command(build: Path, benchmark: str, *arguments: str) -> list[str]:
     return ["env", f"PYTHONPATH={ROOT}", sys.executable, "-P", "-c", code, str(build), *arguments]
 
 
-def in_rounds(
+def in_rounds[K, T](
     sides: Iterable[str],
     rounds: int,
     sample: Callable[[str], Iterable[tuple[K, T]]],

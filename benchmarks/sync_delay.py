@@ -5,8 +5,6 @@ Linux 5.5. `strace --seccomp-bpf` would be unfair to etcd, which has many thread
 new thread at all other system calls, until that thread's first sync.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

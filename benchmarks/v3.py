@@ -4,8 +4,6 @@ While the member works, another process sends `GET /version` in a loop; its long
 long the member was unresponsive. The other benchmarks share this module's helpers.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -9,8 +9,6 @@ Resume: each watcher follows its own prefix from the first revision, as after a 
 has one put per revision, spread evenly over the prefixes. The time ends with the last event.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

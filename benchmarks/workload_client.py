@@ -4,8 +4,6 @@ h2load can send only one body, and wrk has no HTTP/2. This client prepares its r
 and checks each response without decoding it. Any failed request ends the benchmark.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -24,7 +22,7 @@ from jepsen_like.cluster.members import FORM, LOCALHOST
 
 CHANNELS: Final = 4  # gRPC callers share connections, as the threads of an application do
 
-Caller = Callable[[Request], Awaitable[bytes]]
+type Caller = Callable[[Request], Awaitable[bytes]]
 
 
 def tls_context(protocol: str) -> ssl.SSLContext:

@@ -3,8 +3,6 @@
 Keys and values follow from fixed seeds, so all servers receive the same requests.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

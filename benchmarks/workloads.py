@@ -6,8 +6,6 @@ All clusters run throughout, and each row alternates between their leaders. Requ
 and values, and a writer changes the directories that are being listed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -57,7 +55,7 @@ CORE_ROWS: Final = 20  # the first ones; their mean stays comparable when rows a
 TIMEOUT_S: Final = 120.0  # beyond a run's duration; a lost response would otherwise hang it
 MAX_CLIENT_LOAD: Final = 0.85  # of one core; above it, the servers may be waiting for the client
 
-Figures = Mapping[str, Mapping[str, float]]  # of one row, by server
+type Figures = Mapping[str, Mapping[str, float]]  # of one row, by server
 
 
 class Deployment:

@@ -4,8 +4,6 @@ The source directory is the whole repository, so that relative links work both o
 manual. The build needs no network.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

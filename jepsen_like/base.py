@@ -1,7 +1,5 @@
 """What all parts of the harness share: `Violation`, units of time and `Closing`."""
 
-from __future__ import annotations
-
 from typing import Final, Self
 
 MILLISECOND_NS: Final = 1_000_000

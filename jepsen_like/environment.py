@@ -3,8 +3,6 @@
 Those settings would send commands to the user's own cluster or proxy, and change the servers.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

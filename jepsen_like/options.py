@@ -1,7 +1,5 @@
 """What the commands share: help, validated options, interruption, and running many seeds."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -21,7 +19,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import kvraft
 from kvraft.lib.versions import BUILD
@@ -36,8 +34,6 @@ BAR: Final = 40  # characters
 STATUSES: Final = (
     "exit status: 0 passed, 1 guarantee violated, 2 usage error, 3 no verdict, 130 interrupted"
 )
-
-T = TypeVar("T")
 
 
 def set_help(parser: argparse.ArgumentParser, description: str, examples: dict[str, str]) -> None:
@@ -242,7 +238,7 @@ def seeds_of(options: argparse.Namespace) -> Seeds:
     return Seeds(first, options.runs or (DEFAULT_RUNS if options.seed is None else 1))
 
 
-def run_seeds(run: Callable[[int], T], seeds: Iterable[int], jobs: int) -> Iterator[T]:
+def run_seeds[T](run: Callable[[int], T], seeds: Iterable[int], jobs: int) -> Iterator[T]:
     """Run the seeds in `jobs` processes, and yield the results as they complete."""
     work = partial(_run_one, run)
     with gc_disabled():
@@ -267,7 +263,7 @@ def run_seeds(run: Callable[[int], T], seeds: Iterable[int], jobs: int) -> Itera
                 yield result
 
 
-def _run_one(run: Callable[[int], T], seed: int) -> T:
+def _run_one[T](run: Callable[[int], T], seed: int) -> T:
     result = run(seed)
     gc.collect()  # a run is full of reference cycles
     return result
@@ -316,6 +312,6 @@ def commit() -> str:
             ["git", "describe", "--always", "--dirty"],
             cwd=Path(__file__).parent, capture_output=True, text=True, check=True, timeout=10,
         )  # fmt: skip
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return "unknown"
     return found.stdout.strip()

@@ -1,7 +1,5 @@
 """`python -m kvraft`: the server, for when its script is not on the path."""
 
-from __future__ import annotations
-
 from kvraft.main import main
 
 if __name__ == "__main__":

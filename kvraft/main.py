@@ -7,15 +7,23 @@ with 0 if it is pid 1.
 Imports take most of the startup time, so each subcommand imports only its own modules.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys
 from typing import NoReturn
+lazy from difflib import get_close_matches
+lazy from shlex import join
 
 from kvraft.lib import system
 from kvraft.lib.versions import version_text
+lazy from kvraft.lib.program import logs, process
+lazy from kvraft.server import lifecycle
+lazy from kvraft.server.bootstrap import settings as server_settings
+lazy from kvraft.tools.admin import check
+lazy from kvraft.tools.admin.commands import COMMANDS
+lazy from kvraft.tools.dev.main import main as dev
+lazy from kvraft.tools.init.main import main as init
+lazy from kvraft.tools.lab.main import main as lab
 
 TOOLS = ("backup", "force-new-cluster", "log", "restore", "restore-keys", "verify")
 """Subcommands for operators, in `kvraft/tools/admin`."""
@@ -41,23 +49,15 @@ def main(argv: list[str] | None = None) -> None:
         sys.exit()
     if words and words[0] in TOOLS:
         system.exit_if(system.unix_only(f"kvraft {words[0]}"))
-        from kvraft.tools.admin.commands import COMMANDS
-
         gc.set_threshold(_TOOLS_GC_THRESHOLD)
         sys.exit(COMMANDS[words[0]](words[1:]))
     if words and words[0] == INIT:
         system.exit_if(system.unix_only("kvraft init"))
-        from kvraft.tools.init.main import main as init
-
         sys.exit(init(words[1:]))
     if words and words[0] == DEV:
-        from kvraft.tools.dev.main import main as dev
-
         dev(words[1:])
     if words and words[0] == LAB:
         system.exit_if(system.linux_only("kvraft lab"))
-        from kvraft.tools.lab.main import main as lab
-
         lab(words[1:])
     _serve(words)
 
@@ -66,9 +66,6 @@ def _serve(words: list[str]) -> NoReturn:
     """Run a server, or check its settings; exits the process."""
     # Imports create little garbage, and collections during them would take 10% of the startup.
     gc.disable()
-    from kvraft.lib.program import logs, process
-    from kvraft.server.bootstrap import settings as server_settings
-
     outcome = server_settings.parse(words, os.environ)
     formatter = process.log_formatter(outcome.log_format, os.environ)
     if isinstance(outcome, server_settings.Exit):
@@ -80,8 +77,6 @@ def _serve(words: list[str]) -> NoReturn:
     if sys.flags.optimize:
         sys.exit("kvraft: cannot run with -O: assertions protect the data; run Python without -O")
     if outcome.check:
-        from kvraft.tools.admin import check
-
         try:
             sys.exit(check.run(outcome, sys.stdout))
         except BrokenPipeError:
@@ -105,8 +100,6 @@ def _serve(words: list[str]) -> NoReturn:
     for line in version_text(v3=outcome.enable_v3, v3_version=outcome.v3.version).splitlines():
         log.info("%s", line)
     process.prepare()
-    from kvraft.server import lifecycle
-
     gc.freeze()
     gc.enable()
     process.raise_descriptor_limit()
@@ -115,9 +108,6 @@ def _serve(words: list[str]) -> NoReturn:
 
 def _suggestion(words: list[str]) -> str:
     """Return a hint with the closest existing command; empty if none resembles the first word."""
-    from difflib import get_close_matches
-    from shlex import join
-
     close = get_close_matches(words[0], (*TOOLS, INIT, DEV, LAB, "version", "help"), n=1)
     return f'did you mean "{join(["kvraft", *close, *words[1:]])}"?' if close else ""
 

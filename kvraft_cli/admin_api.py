@@ -4,21 +4,17 @@ Failures carry the bare text that the commands print. Endpoints and retries are 
 (etcd-2.3.8.md, sections 19 and 22.)
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvraft.client.codec import JSON, MEMBERS, MemberRecord, list_of, member_of, text_of
 from kvraft.lib.cli.errors import RequestError, bare_failure, require_utf8
 from kvraft.lib.go import gojson
 from kvraft_cli.output import go_json_string
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.message import Response
-    from kvraft_cli.session import Session
+lazy from kvraft.lib.http.message import Response
+lazy from kvraft_cli.session import Session
 
 ANY_STATUS: Final = range(600)
 

@@ -3,25 +3,19 @@
 It is redrawn when the data changes or the window is resized.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from rich.console import Console
+from rich.console import Console, RenderableType
 from rich.live import Live
 
 from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft_cli.terminal import no_echo
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-    from kvraft_cli.context import Context
+lazy from kvraft_cli.context import Context
 
 _READ_BYTES: Final = 1024
 

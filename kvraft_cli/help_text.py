@@ -3,8 +3,6 @@
 Pure: commands in, text out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

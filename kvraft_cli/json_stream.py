@@ -11,13 +11,11 @@ it follows them unexpectedly, the response is `NotStreamable`.
 Pure: no clock, no I/O.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import re
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectionLost
 
@@ -54,7 +52,7 @@ _NUMBER_FIELDS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
 
 NODES_START: Final = '"nodes":['
 NODES_END: Final = "]"
-Part: TypeAlias = tuple[str | Any, ...]
+type Part = tuple[str | Any, ...]
 """The next part of a response; strings are still JSON-escaped, see `unescape`.
 
     (key, value, dir, expiration, ttl, nodes, modifiedIndex, createdIndex)
@@ -62,7 +60,7 @@ Part: TypeAlias = tuple[str | Any, ...]
 A missing field is None. `nodes` is NODES_START for a directory whose children follow, and NODES_END
 after them, in a part that has only the directory's indices.
 """
-_Fields: TypeAlias = dict[str, str | None]
+type _Fields = dict[str, str | None]
 
 
 class NotStreamable(Exception):
@@ -227,7 +225,7 @@ def _parse_fields(text: str, offset: int, stop: re.Pattern[str]) -> tuple[_Field
         elif found := _COMPOUND.match(text, offset):
             try:
                 offset = _DECODER.raw_decode(text, found.end())[1]  # skip it
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 break  # not complete
         else:
             break

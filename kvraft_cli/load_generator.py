@@ -4,8 +4,6 @@ Each loop sends a request when the previous response is complete, so the number 
 number of requests in flight. It measures the time from sending a request to its response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time
@@ -13,16 +11,14 @@ from array import array
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.client.http import basic_authorization
 from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost
+from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header, path_prefix
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.client_connection import Connection
-    from kvraft.lib.http.pool import Pool
+lazy from kvraft.lib.http.client_connection import Connection
 
 KINDS: Final = ("put", "get", "quorum", "watch")
 KIND_LABELS: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}
@@ -34,7 +30,7 @@ CONNECT_TIMEOUT_S: Final = 5
 RESPONSE_TIMEOUT_S: Final = 10
 
 # Receives the latency in seconds, the status, and the first piece of the body.
-OnResponse = Callable[[float, int, bytes], None]
+type OnResponse = Callable[[float, int, bytes], None]
 
 
 class Server(NamedTuple):

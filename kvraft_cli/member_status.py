@@ -4,8 +4,6 @@ Pure: documents and metrics in, rows out. etcd reports less than kvraft: an unkn
 and is shown as a dash.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace

@@ -4,8 +4,6 @@ The JSON is Go's, down to the escapes: `<`, `>`, `&` and control characters as \
 unchanged, and the fields in a fixed order.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

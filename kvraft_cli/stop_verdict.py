@@ -3,8 +3,6 @@
 Pure. Any doubt is a no: a member counts only if a consistent report shows that it is ready.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from itertools import combinations, permutations

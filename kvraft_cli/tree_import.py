@@ -4,14 +4,12 @@ It reads the server's keys before the first write, so a rejected import changes 
 deleted after the writes, so that a reader of a renamed setting always finds one of its names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError
@@ -34,9 +32,7 @@ from kvraft_cli.mirror.importer import Importer, MissingKey
 from kvraft_cli.mirror.status import describe_file_above
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
 from kvraft_cli.terminal import Progress
-
-if TYPE_CHECKING:
-    from kvraft_cli.context import Context
+lazy from kvraft_cli.context import Context
 
 # The default of --concurrency. It is high, because concurrent writes share fsyncs.
 DEFAULT_CONCURRENCY: Final = 128

@@ -4,8 +4,6 @@ Scripts for etcdctl 3 are the usual cause, and their errors are read in a log. S
 says what to use instead; on a terminal, `hints` adds a command line.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.lib.cli.errors import Usage

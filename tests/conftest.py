@@ -6,8 +6,6 @@ slow ones, which `--slow` adds; random tests then use another seed and more exam
 summary says what was left out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging
@@ -48,7 +46,7 @@ Member.launch = staticmethod(forkserver.start)
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
+type Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
 def _is_not_slow_callback_warning(record: logging.LogRecord) -> bool:

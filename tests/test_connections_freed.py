@@ -5,8 +5,6 @@ reference cycle would never be freed. These tests disable the garbage collector,
 connections in many behaviors, and count the objects of each type.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -48,8 +46,8 @@ TIMEOUT_S = 20.0
 GET = b"GET /version HTTP/1.1\r\nHost: 127.0.0.1\r\n"
 PUT = b"PUT /v2/keys/a HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n"
 
-Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-Connect = Callable[[], Awaitable[Streams]]
+type Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Connect = Callable[[], Awaitable[Streams]]
 
 
 class Behavior(NamedTuple):

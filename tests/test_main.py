@@ -1,7 +1,5 @@
 """kvraft/main.py: subcommand dispatch, and the modules that are imported at startup."""
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -1,7 +1,5 @@
 """House style that neither the linter nor the type checker looks at."""
 
-from __future__ import annotations
-
 import ast
 import configparser
 import re
@@ -26,18 +24,6 @@ SOURCES: Final = sorted(
     for top in ("kvraft", "kvraft_cli", "jepsen_like", "benchmarks", "tests")
     for path in (ROOT / top).rglob("*.py")
     if path not in AS_RECORDED
-)
-# Python would compile the postponed annotations of each `NamedTuple` here: a tenth of the time of
-# a `kvraftctl get`, as nothing else in it needs the compiler.
-EVALUATED: Final = frozenset(
-    Path(name)
-    for name in (
-        "kvraft/lib/cli/url.py",
-        "kvraft/lib/cli/flags.py",
-        "kvraft/client/codec.py",
-        "kvraft/lib/http/message.py",
-        "kvraft_cli/table.py",
-    )
 )
 UNFINISHED: Final = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 # Finds the few files that may import a test module: parsing all of them again would take seconds.
@@ -77,15 +63,6 @@ def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
     return (inner for inner in outside_expressions(node) if isinstance(inner, FUNCTION))
 
 
-def annotated(tree: ast.Module) -> bool:
-    return any(
-        isinstance(node, ast.AnnAssign)
-        or (isinstance(node, ast.arg) and node.annotation is not None)
-        or (isinstance(node, FUNCTION) and node.returns is not None)
-        for node in outside_expressions(tree)
-    )
-
-
 def style_violations(path: Path) -> list[str]:
     text = text_of(path)
     tree = parse(text, str(path))
@@ -104,9 +81,8 @@ def style_violations(path: Path) -> list[str]:
         violations.append(f"{path}: {count} lines")
     if text.strip() and ast.get_docstring(tree, clean=False) is None:
         violations.append(f"{path}: no module docstring")
-    is_postponed = "from __future__ import annotations" in text
-    if path.parts[0] != "tests" and is_postponed is (path in EVALUATED) and annotated(tree):
-        violations.append(f"{path}: annotations are postponed except in tests and in EVALUATED")
+    if re.search(r"^from __future__ ", text, re.MULTILINE):
+        violations.append(f"{path}: imports from __future__")
     violations += [
         f"{path}:{node.lineno}: {node.name} has {length} lines"
         for node in functions(tree)

@@ -7,8 +7,6 @@ Each process is one member of the cluster, and any of them serves both requests.
 docs/guide/embedding.md shows how to create the certificates and start the processes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

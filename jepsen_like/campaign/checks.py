@@ -4,8 +4,6 @@ Every check runs even after another has failed, since a second view of the same 
 understand the first. A checker that raises an unexpected error yields `unknown`, never a pass.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import traceback

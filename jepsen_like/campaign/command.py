@@ -1,7 +1,5 @@
 """`python -m jepsen_like run`: the command line of a campaign."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

@@ -4,8 +4,6 @@ What clients can read is compared byte for byte. The members compare the rest (h
 member records, the event history) themselves, by digests at one log index.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 is one workload under one fault on one server, and becomes one row of the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil
@@ -56,7 +54,7 @@ class Result:
         return record | {key.replace(" ", "_"): one for key, one in record.pop("figures").items()}
 
 
-Run = Callable[[Path], Result]
+type Run = Callable[[Path], Result]
 """Receives a directory that does not exist yet, for its data and logs."""
 
 

@@ -6,8 +6,6 @@ silent, a watcher resumes elsewhere with `waitIndex`, as any client does. In the
 received every change of its directory, once and in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -5,8 +5,6 @@ the fault matrix. Once everything runs, no more commands are sent. A daemon's me
 descriptors must not grow from then on.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -8,8 +8,6 @@ command then receives SIGINT, and independent code in this module compares both 
 Only the command's arguments, output and exit status are used.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -3,8 +3,6 @@
 A stage is run without the mutant and then with it. The rest of the command is `mutants.command`.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Runs the stages of a campaign in sequence, and prints progress and results."""
 
-from __future__ import annotations
-
 import math
 import os
 import platform
@@ -32,7 +30,7 @@ REDRAW_S: Final = 0.5
 INTERRUPTED: Final = 128 + 2
 NOT_REACHED: Final = "not reached within the time limit"
 
-Runner = Callable[[Job, Path], Stage]
+type Runner = Callable[[Job, Path], Stage]
 
 
 class CampaignSettings(NamedTuple):

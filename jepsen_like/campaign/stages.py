@@ -1,7 +1,5 @@
 """Turns a test run into a `Stage`. Its files are deleted if it passes, and kept otherwise."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shlex

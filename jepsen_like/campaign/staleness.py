@@ -4,23 +4,18 @@ Such an observer holds a forwarded response longer, so `check.responses` excuses
 missing or late sample makes the check more lenient, never stricter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time
 from bisect import bisect_left, bisect_right
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.check.history import UNKNOWN_STALENESS
+from jepsen_like.check.history import UNKNOWN_STALENESS, Operation
 from jepsen_like.check.responses import OBSERVER_MIN_TIMEOUT_NS
 from jepsen_like.faults.observers import REQUEST_TIMEOUT_S, SOURCE_METRIC
-
-if TYPE_CHECKING:
-    from jepsen_like.check.history import Operation
-    from jepsen_like.cluster.process_cluster import ProcessCluster
+lazy from jepsen_like.cluster.process_cluster import ProcessCluster
 
 INTERVAL_S: Final = 0.2
 MAX_SAMPLED: Final = 4  # observers, as in the fault matrix; more would load the machine noticeably

@@ -3,15 +3,13 @@
 A checker that depends on another's result returns `unknown` without it, which is not a pass.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.coverage import Coverage, merge
 from jepsen_like.check.explain import Explanation, silent_indexes
 from jepsen_like.check.gaps import check_despite_gaps
-from jepsen_like.check.history import Outcome
+from jepsen_like.check.history import Evidence, Operation, Outcome
 from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.check.registers import search_registers
 from jepsen_like.check.replay import check_converged, check_final_state, check_real_time, replay
@@ -19,12 +17,7 @@ from jepsen_like.check.responses import check_local_reads, check_reads
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.check.ttls import ETCD_LATE_NS, LATE_NS, check_expiries, check_overdue
 from jepsen_like.check.watches import check_watches
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.check.history import Evidence, Operation
-    from jepsen_like.check.model import Model
+lazy from jepsen_like.check.model import Model
 
 
 def check_history(evidence: Evidence, budget_steps: int = BUDGET_STEPS) -> list[CheckResult]:

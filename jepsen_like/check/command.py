@@ -1,19 +1,14 @@
 """`python -m jepsen_like check FILE...`: check recorded histories again."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import argparse
 
 from jepsen_like.check import records
 from jepsen_like.check.checkers import check_history
 from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.check.result import worst
 from jepsen_like.options import error_text, natural, set_help
-
-if TYPE_CHECKING:
-    import argparse
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -6,11 +6,8 @@ a member that skips one or applies one twice after a restart, and an entry that 
 applied anywhere are all found at the step where it happens.
 """
 
-from __future__ import annotations
-
 import zlib
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Sequence
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
@@ -19,9 +16,6 @@ from jepsen_like.check.responses import sweep
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, decode_conf_change
 from kvraft.core.replica import membership
 from kvraft.core.store.request import Op, Request, decode_request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 
 class Tally:
@@ -77,7 +71,7 @@ def _check_order(completed: list[Operation]) -> None:
             raise Violation(f"began after another had ended at {latest}: {operation.describe()}")
 
 
-Result = Change | Rejection | None
+type Result = Change | Rejection | None
 
 
 class Applied:

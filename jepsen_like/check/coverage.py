@@ -4,17 +4,13 @@ Each request of a watcher is a session with a range of its own, so an event that
 contains and another omits is found.
 """
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
 
 from jepsen_like.base import Violation
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 EVERYTHING: Final = b"/"
 

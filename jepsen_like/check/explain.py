@@ -6,19 +6,14 @@ version that it left. Any other index within the watchers' ranges must be the se
 bookkeeping.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from jepsen_like.check.coverage import Coverage, ReceivedEvent
+lazy from jepsen_like.check.coverage import Coverage, ReceivedEvent
 
 ACTIONS: Final = {
     Op.SET: "set",
@@ -32,7 +27,7 @@ ACTIONS: Final = {
 IN_ORDER_DIGITS: Final = 20
 EXPIRE: Final = "expire"
 
-Key = tuple[str, bytes, bytes]
+type Key = tuple[str, bytes, bytes]
 """Action, path and value, which an operation and its event have in common."""
 
 

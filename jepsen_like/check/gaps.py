@@ -6,8 +6,6 @@ from that index on. Everything else is replayed and compared as usual. Watches a
 each other, which needs no model.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 from bisect import bisect_left, bisect_right

@@ -4,15 +4,12 @@ An outcome is `ok`, `refused`, `failed` (certainly not applied) or `unknown`. Ev
 unique tag inside its request, so it can be found in the log even if its response was lost.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-if TYPE_CHECKING:
-    from jepsen_like.check.coverage import Session
-    from kvraft.core.store.request import Request
+from jepsen_like.check.coverage import Session
+lazy from kvraft.core.store.request import Request
 
 ANY_INDEX: Final = 1 << 62  # higher than any index of a run
 UNKNOWN_STALENESS: Final = -1

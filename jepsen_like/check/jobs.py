@@ -1,7 +1,5 @@
 """Checks a work queue: no acknowledged job is lost, and none runs again without a cause."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

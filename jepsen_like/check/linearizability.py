@@ -12,15 +12,11 @@ may be `unknown`, which is not a pass.
 G. Lowe, "Testing for linearizability", Concurrency and Computation 29 (2017).
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from jepsen_like.check.result import Verdict
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 BUDGET_STEPS: Final = 5_000_000
 # The search gives up once it has cached this many combinations: about 200 MB with 200 calls.

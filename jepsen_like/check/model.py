@@ -5,8 +5,6 @@ the same mistake: a flat table of paths where the store has a tree of nodes. It 
 of every key, so a response can be compared with the state at its index. It has no statistics.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass
 from typing import NamedTuple

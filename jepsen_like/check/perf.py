@@ -1,7 +1,5 @@
 """Computes availability, gaps, recovery times and latencies from recorded operations."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence

@@ -13,10 +13,10 @@ in any order. Times are nanoseconds of one monotonic clock. Keys and values are 
 text; invalid UTF-8 is kept by surrogate escapes. A field that has its default value is omitted.
 """
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+lazy from pathlib import Path
 
 from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.history import (
@@ -29,10 +29,6 @@ from jepsen_like.check.history import (
     Watch,
 )
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
 
 FORMAT: Final = 1
 # The longest line is the final read of a large tree.

@@ -5,10 +5,9 @@ named by the server: then not all of its changes are operations on it. Condition
 translated into what they imply about values.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
@@ -23,9 +22,6 @@ from jepsen_like.check.linearizability import (
 )
 from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 REGISTER_ERRORS: Final = frozenset({"KEY_NOT_FOUND", "COMPARE_FAILED", "KEY_EXISTS"})
 # A register has five workers, and one client for the final read.

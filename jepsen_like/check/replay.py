@@ -4,25 +4,17 @@ All responses and events must match the model, and so must the members' final st
 time is when the client sent the request, so a key cannot expire before its node's `expiration_ns`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.committed_log import execute
-from jepsen_like.check.coverage import EVERYTHING, below
-from jepsen_like.check.explain import previous_of
-from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.coverage import EVERYTHING, ReceivedEvent, below
+from jepsen_like.check.explain import Explanation, previous_of
+from jepsen_like.check.history import FinalRead, Operation, Outcome
 from jepsen_like.check.model import Change, Model, Node, Rejection
 from jepsen_like.check.responses import check_order, check_response
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from jepsen_like.check.coverage import ReceivedEvent
-    from jepsen_like.check.explain import Explanation
-    from jepsen_like.check.history import FinalRead
 
 NEVER_NS: Final = 1 << 62  # when an operation of unknown outcome ends
 

@@ -5,19 +5,13 @@ and one of unknown outcome is there at most once; it may have been sent again. R
 indexes, so linearizability means that index order agrees with real time.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import UNKNOWN_STALENESS, Operation, Outcome
-from jepsen_like.check.model import Change, Rejection
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-
-    from jepsen_like.check.committed_log import Applied, CommittedLog, Result
-    from jepsen_like.check.model import Model
+from jepsen_like.check.model import Change, Model, Rejection
+lazy from jepsen_like.check.committed_log import Applied, CommittedLog, Result
 
 # How long an observer with a source waits for a forwarded request's index, counted from the request
 # or from when it was last current. A busy event loop dates its timers early, hence 0.25 s less.
@@ -127,9 +121,6 @@ def _check_read(operation: Operation, model: Model) -> None:
         )
 
 
-Done = TypeVar("Done")
-
-
 def check_order(operations: Iterable[Operation]) -> None:
     """An operation that begins after another ended may not come before it."""
     _check_sweep(
@@ -164,7 +155,7 @@ def _may_be_ahead_of_observer(operation: Operation) -> bool:
     return is_forwarded and operation.ended_ns - operation.invoked_ns >= timeout_ns
 
 
-def sweep(
+def sweep[Done](
     done: Sequence[Done], began_ns: Callable[[Done], int], ended_ns: Callable[[Done], int]
 ) -> Iterator[tuple[Done, list[Done]]]:
     """Yield each item in order of start, with those that have ended since the previous start.

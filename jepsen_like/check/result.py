@@ -1,7 +1,5 @@
 """The result of any check: of a checker, a workload, a simulated layer or a whole stage."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

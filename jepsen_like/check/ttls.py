@@ -1,19 +1,13 @@
 """Checks that no key expires early and, under a healthy leader, none expires late."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.check.history import Operation, Outcome
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from jepsen_like.check.committed_log import Applied, CommittedLog
-    from jepsen_like.check.explain import Explanation
-    from jepsen_like.check.history import Moment
-    from jepsen_like.check.model import Model
+from jepsen_like.check.history import Moment, Operation, Outcome
+lazy from jepsen_like.check.committed_log import Applied, CommittedLog
+lazy from jepsen_like.check.explain import Explanation
+lazy from jepsen_like.check.model import Model
 
 # The manual's limits. The first needs an election, and a slow heartbeat raises the second.
 EARLY_NS: Final = SECOND_NS // 4

@@ -5,8 +5,6 @@ daemon is down or paused. It stays unsettled until it has had `grace_s` with a w
 only then must it have stopped the units that other machines have taken over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

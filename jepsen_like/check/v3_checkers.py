@@ -5,8 +5,6 @@ revision changed, and the model must agree with every response at the revision i
 the real-time check, that is strict serializability.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import accumulate

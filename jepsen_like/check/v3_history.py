@@ -16,8 +16,6 @@ monotonic clock. A workload must observe these rules:
 * Ranges use no sorting and no revision filters, and puts neither `ignore_value` nor `ignore_lease`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -26,7 +24,7 @@ from kvraft.core.mvcc.messages import WatchCreateRequest, WatchResponse
 ALL_KEYS: Final = b"\0", b"\0"  # key and range_end
 NEVER: Final = 1 << 63
 
-Method = Literal[
+type Method = Literal[
     "Range", "Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseKeepAlive", "LeaseRevoke"
 ]
 

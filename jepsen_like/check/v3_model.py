@@ -1,7 +1,5 @@
 """An independent model of the v3 key space. It shares only the message types with the product."""
 
-from __future__ import annotations
-
 import operator
 from bisect import bisect_right, insort
 from typing import Any, Final

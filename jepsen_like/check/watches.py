@@ -1,19 +1,13 @@
 """Checks that each watch received exactly its events: once, in order and without gaps."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Watch
-from jepsen_like.check.model import ROOT, Change
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from jepsen_like.check.model import Model
+from jepsen_like.check.model import ROOT, Change, Model
 
 # The watch API promises this much history. The checker must not rely on the store's constant.
 HISTORY_EVENTS: Final = 1000

@@ -1,7 +1,5 @@
 """The builds of this checkout: plain, compiled and the archive; and which one a member runs."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The kind of cluster that a test run needs: its network, disks, clocks and flags."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final, NamedTuple
 

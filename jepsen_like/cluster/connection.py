@@ -4,8 +4,6 @@ That decides the operation's outcome: a refused connection means that nothing wa
 an error after the first byte was sent leaves the outcome unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -26,7 +24,7 @@ KEEPALIVE = (
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 5),
 )
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 BROKEN = (OSError, EOFError, TimeoutError, ValueError, asyncio.LimitOverrunError)
 """The errors that may end reading from a connection."""
 

@@ -3,8 +3,6 @@
 As with members, an unexpected exit is a violation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A deadline for polling loops, and the cancellation of background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 The `etcd` on PATH is Debian 12's 3.4, which remains the control for the v2 API.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

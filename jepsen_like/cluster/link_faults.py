@@ -13,8 +13,6 @@ a valid header. Each must close the connection, and none of it may be acted on.
 Invariant: frames that no rule touches arrive once, whole and in order.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter, deque

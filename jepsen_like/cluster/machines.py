@@ -5,8 +5,6 @@ processes and control groups, and the host's network. It boots only the journal 
 a second. Nothing is left of it when it stops, or when the process that started it exits.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

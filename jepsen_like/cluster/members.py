@@ -7,8 +7,6 @@ Ports are taken from below the kernel's ephemeral range: a member that is down m
 port free when it restarts.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -24,7 +22,8 @@ import time
 import urllib.parse
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any, Final, NamedTuple, Self, TypeVar
+from typing import IO, Any, Final, NamedTuple, Self
+lazy import resource
 
 from kvraft.lib import system
 
@@ -42,8 +41,6 @@ FORM: Final = "application/x-www-form-urlencoded"
 
 _reserved: Final[dict[int, int]] = {}  # port -> the open file that holds its lock
 _reserving: Final = threading.Lock()
-
-T = TypeVar("T")
 
 
 class Response(NamedTuple):
@@ -161,7 +158,7 @@ def release_ports(ports: Sequence[int]) -> None:
                 os.close(handle)
 
 
-def wait_until(
+def wait_until[T](
     what: str,
     attempt: Callable[[], T],
     timeout_s: float = READY_TIMEOUT_S,
@@ -185,8 +182,6 @@ def wait_until(
 
 def raise_file_limit() -> int:
     """Raise the open file limit of this process and its children to the maximum; return it."""
-    import resource  # late, because tests on Windows import this module
-
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard if hard != resource.RLIM_INFINITY else sys.maxsize

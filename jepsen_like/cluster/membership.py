@@ -3,8 +3,6 @@
 If the response to a change is lost, the member list is read before the change is retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -8,8 +8,6 @@ A network has a number, which is in the names of all its parts. The holder of a 
 them. Parts whose lock is free were left by a killed run, and the next network removes them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import random

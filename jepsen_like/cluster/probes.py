@@ -3,8 +3,6 @@
 A fault that needs a missing capability is skipped with that reason; it never just passes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil
@@ -15,13 +13,11 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import argparse
 
 from jepsen_like.cluster import clocks, released
 from jepsen_like.cluster.namespaces import Namespaces, NetworkError
-
-if TYPE_CHECKING:
-    import argparse
 
 _TIMEOUT_S: Final = 20.0
 _PORT: Final = 2380

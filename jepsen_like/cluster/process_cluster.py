@@ -7,8 +7,6 @@ announced it or the member was removed.
 Observers are numbered with the members, but are not part of the cluster. Daemons have no number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -320,7 +318,7 @@ class ProcessCluster(Closing):
         """Send one GET to a server; None if no response comes."""
         try:
             return await get_once(self.address(number), target, timeout_s)
-        except (NotSentError, ConnectionLostError):
+        except NotSentError, ConnectionLostError:
             return None
 
     async def get_all(
@@ -329,7 +327,7 @@ class ProcessCluster(Closing):
         """The same for several servers in turn; None unless all of them respond."""
         try:
             return [await get_once(self.address(number), target, timeout_s) for number in numbers]
-        except (NotSentError, ConnectionLostError):
+        except NotSentError, ConnectionLostError:
             return None
 
     async def leader(self) -> int | None:

@@ -3,8 +3,6 @@
 All methods block for about a millisecond; they may be called from several threads.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -90,7 +88,7 @@ class Proxies(Closing):
         try:
             process.stdin.close()
             process.wait(_STOP_TIMEOUT_S)
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             process.kill()
             process.wait()
         process.stdout.close()

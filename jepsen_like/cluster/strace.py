@@ -1,7 +1,5 @@
 """Delays or fails the syncs of any running process, by attaching `strace` to it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

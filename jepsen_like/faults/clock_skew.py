@@ -4,8 +4,6 @@ Keys expire by the time in the log, which the leader measures on a monotonic clo
 expire early or late, and nothing else may be affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable
@@ -23,7 +21,7 @@ CONFIG: Final = ClusterConfig(own_clocks=True)
 HOLD_S: Final = (1.5, 4.0)
 HOUR_S: Final = 3600.0
 
-Jump = Callable[[random.Random], float]
+type Jump = Callable[[random.Random], float]
 
 
 def by_an_hour(rng: random.Random) -> float:

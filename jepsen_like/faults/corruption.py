@@ -4,8 +4,6 @@ The member must either refuse to start, change nothing and log what to do, or st
 is certainly correct. One that refuses is replaced as its message advises: removed, and added again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil
@@ -117,7 +115,7 @@ async def try_to_start(context: FaultContext, number: int) -> bool:
             if await asyncio.to_thread(member.ready):
                 cluster.expected_exits.pop(number, None)
                 return True
-        except (OSError, LookupError, TypeError, AssertionError):
+        except OSError, LookupError, TypeError, AssertionError:
             continue
     raise Violation(f"{member.name} neither serves nor refuses to start:\n{member.log_tail()}")
 
@@ -141,7 +139,7 @@ def _damaged(name: str, corrupt: Corrupt, *, must_refuse: bool) -> Fault:
     return Fault(name, 12, partial(damage, corrupt=corrupt, must_refuse=must_refuse), 3, HARNESSED)
 
 
-Corrupt = Callable[[Path, random.Random], Path | None]
+type Corrupt = Callable[[Path, random.Random], Path | None]
 """Corrupts a data directory; returns the affected file, or None if there is none of that kind."""
 
 _LENGTH_BYTES = range(4, 8)  # of a record's header; see storage/record.py

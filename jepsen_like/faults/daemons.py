@@ -4,8 +4,6 @@ One daemon of each layer is affected at a time. Usually no other fault follows u
 time has passed, since only then can the guarantees after a single fault be checked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -27,7 +25,7 @@ SHORT_S: Final = (0.5, AGENT_TTL_S)  # up to just below the time after which a m
 LONG_S: Final = (AGENT_TTL_S, 2 * RECOVERY_S)
 AWAIT_RECOVERY_SHARE: Final = 0.75  # how often no fault follows until everything works again
 
-DaemonFault = Callable[[Daemon], Awaitable[None]]
+type DaemonFault = Callable[[Daemon], Awaitable[None]]
 
 
 async def one_of_each(context: FaultContext) -> list[Daemon]:

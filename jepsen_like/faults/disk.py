@@ -6,8 +6,6 @@ rejected, it reports its status, and it recovers when there is space again. It s
 it sends its clients to other members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

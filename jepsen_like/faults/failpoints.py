@@ -5,8 +5,6 @@ failpoints in turn. A failpoint of the startup is armed for the next start, and 
 lagging member passes is armed while that member is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

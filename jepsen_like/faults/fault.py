@@ -7,24 +7,18 @@ Starting and checking a stage takes seconds. So faults of one row that need the 
 stage as a `Mix`, and half an hour is enough for every fault on every cluster size.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import random
 
 from jepsen_like.check.history import Outcome
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import ClusterConfig, DiskMode, NetworkMode
 from jepsen_like.workloads.clients import Client, Recorder
-
-if TYPE_CHECKING:
-    import random
-
-    from jepsen_like.cluster.process_cluster import ProcessCluster
-
+lazy from jepsen_like.cluster.process_cluster import ProcessCluster
 
 RECENT: Final = 64  # more operations than are in flight at any time
 
@@ -90,7 +84,7 @@ class FaultContext:
         self.injections.append(Injection(now_s, now_s, text))
 
 
-Inject = Callable[[FaultContext], Awaitable[None]]
+type Inject = Callable[[FaultContext], Awaitable[None]]
 
 
 @dataclass(eq=False)

@@ -6,8 +6,6 @@ no leader lasts. A removed member gets status 410 and must exit with status 0. R
 cluster, or addressed to another member, get 412.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final, NamedTuple
@@ -64,7 +62,7 @@ async def call_as_peer(url: str, hello: Hello) -> int:
             writer.write(FrameEncoder(FRAME_NUMBERS).encode(frames))
             words = (await reader.readline()).split()
             return int(words[1]) if len(words) > 1 else NO_RESPONSE
-    except (OSError, TimeoutError, ValueError):
+    except OSError, TimeoutError, ValueError:
         return NO_RESPONSE
     finally:
         if writer is not None:

@@ -6,8 +6,6 @@ the stage has v3 clients. The faulty member's memory must not grow with the writ
 If all disks are merely slow, the members must still replace a dead leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -5,8 +5,6 @@ close the connection and do nothing else. No fault of a link may make a member's
 limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterable
@@ -36,7 +34,7 @@ HOLD_S: Final = (1.5, 4.0)
 LONG_S: Final = (4.0, 8.0)
 REFUSAL_PAUSE_S: Final = 0.4  # for a redial and a heartbeat, before the next minority is misled
 
-Draw = Callable[[random.Random], Rule]
+type Draw = Callable[[random.Random], Rule]
 
 
 def links_of(context: FaultContext, victims: Iterable[int]) -> list[Link]:

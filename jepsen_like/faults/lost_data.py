@@ -1,7 +1,5 @@
 """Row 13: members that run with `--join` and `--initial-cluster` lose their data directories."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from typing import Final

@@ -5,8 +5,6 @@ worst moment, and then the cluster must become whole: all members are up and hav
 names, removed ones have exited, and writes succeed. The cluster's size stays near the initial one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -162,7 +160,7 @@ class Operator:
 WITHOUT_ONE: Final = 100  # writes that the other members must accept
 NOTICED_S: Final = 3.0  # a leader detects a missing member within three election timeouts
 
-Scenario = Callable[[Operator], Awaitable[None]]
+type Scenario = Callable[[Operator], Awaitable[None]]
 
 
 # --- scenarios ------------------------------------------------------------------------------

@@ -4,8 +4,6 @@ Each process feeds one observer only, so that they follow each other, too. Clien
 write through them all the time.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ A partition is either shorter than an election timeout, and may go unnoticed, or
 depose a leader. During a long one, writes must succeed again if a majority is still connected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
@@ -36,7 +34,7 @@ class Cuts(NamedTuple):
     """See `Namespaces.cut`."""
 
 
-Topology = Callable[[FaultContext], Awaitable[Cuts]]
+type Topology = Callable[[FaultContext], Awaitable[Cuts]]
 
 
 def between(one: Iterable[int], other: Iterable[int]) -> tuple[tuple[int, int], ...]:

@@ -4,8 +4,6 @@ The members run on lossy disks. Whichever blocks and names survive, a member mus
 acknowledged writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ A kill at a random moment usually hits an idle member. So most kills are delayed
 flight, because only then can data be lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

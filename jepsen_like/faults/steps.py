@@ -3,20 +3,15 @@
 Victims are chosen at the moment of injection, since the membership and the leader change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.faults.fault import FaultContext
-
-if TYPE_CHECKING:
-    from jepsen_like.cluster.process_cluster import ProcessCluster
-    from jepsen_like.faults.fault import FaultContext
+lazy from jepsen_like.cluster.process_cluster import ProcessCluster
 
 PROGRESS_S: Final = 30.0  # ten elections on a loaded machine; beyond it the cluster hangs
 REACH_S: Final = 15.0  # until a process that was started listens to its harness
@@ -60,7 +55,7 @@ async def call_harness(
             await call()
         except (FileNotFoundError, ConnectionRefusedError) as error:
             await deadline.wait(f"cannot reach a member's control socket: {error}")
-        except (ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError):
+        except ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError:
             return False
         else:
             return True
@@ -192,7 +187,7 @@ async def disarm(context: FaultContext) -> None:
             await control.disk(sync_delay_s=0.0, failing_syncs=0, full=False, short_writes=False)
 
 
-Victims = Callable[[FaultContext], Awaitable[list[int]]]
+type Victims = Callable[[FaultContext], Awaitable[list[int]]]
 
 
 async def one(context: FaultContext) -> list[int]:

@@ -5,8 +5,6 @@ once the receiver has begun to write the snapshot. Members run unmodified, and n
 needed, so system tests use these faults too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

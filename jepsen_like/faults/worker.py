@@ -5,8 +5,6 @@ proxy, so the worker knows nothing of the members. Clients that watch the regist
 exactly one expiry when the machine dies, and one registration when it is back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -8,8 +8,6 @@ Compiled code calls its functions directly, so patches would have no effect on i
 build therefore has only the failpoints around disk calls, and rejects the others and all mutants.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os
@@ -30,6 +28,8 @@ from kvraft.lib.versions import BUILD
 from kvraft.server import lifecycle
 from kvraft.server.bootstrap import initial_state, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
+lazy from jepsen_like.mutants.mutant import apply_patches
+lazy from jepsen_like.mutants.registry import by_name
 
 SEGMENT_BYTES: Final = 1 << 16
 """Small, so that segments are cut and purged during a test."""
@@ -132,9 +132,6 @@ def _keep_entries(number: int) -> None:
 
 def _apply_mutant(name: str) -> None:
     """Patch this mutant into the production code, for the rest of the process."""
-    from jepsen_like.mutants.mutant import apply_patches
-    from jepsen_like.mutants.registry import by_name
-
     if BUILD != "plain":
         raise SystemExit("cannot inject a mutant into the compiled build; use the plain build")
     try:

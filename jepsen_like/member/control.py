@@ -8,8 +8,6 @@ The response has `result` or `error`:
      "mode": "torn"}
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -20,7 +18,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-Calls = Mapping[str, Callable[..., Any]]
+type Calls = Mapping[str, Callable[..., Any]]
 
 
 class Control:

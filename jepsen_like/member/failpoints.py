@@ -5,8 +5,6 @@ An unarmed failpoint costs one dictionary lookup. One that fires is disarmed. Th
 loop or a disk thread) and "error" (a disk error, only around disk calls).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

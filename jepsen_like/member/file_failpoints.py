@@ -3,8 +3,6 @@
 Writes and syncs have separate failpoints for each kind of file.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jepsen_like.member.failpoints import Failpoints, device_error

@@ -4,8 +4,6 @@ The production code is unaware of them. A function that no longer exists under i
 at startup, because a failpoint that is never reached would prove nothing.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable
@@ -24,7 +22,7 @@ from kvraft.server import lifecycle
 from kvraft.server.bootstrap import initial_state
 from kvraft.server.runtime.driver import Driver
 
-When = Callable[..., bool]
+type When = Callable[..., bool]
 
 
 class WrappedCall(NamedTuple):

@@ -1,7 +1,5 @@
 """Mutants of the rules that keep a restore or an empty start from misleading clients."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.mutants.mutant import Function, LayerRuns, SimRuns, define, replaces, wraps

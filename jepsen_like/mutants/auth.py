@@ -1,7 +1,5 @@
 """Mutants of the rules that keep a server from ignoring auth."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.mutants.mutant import Function, LayerRuns, define, replaces, wraps

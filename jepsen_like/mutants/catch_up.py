@@ -1,15 +1,11 @@
 """Mutants of log retention: a member or observer on a slow link does not catch up."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.mutants.mutant import Function, SimRuns, define, replaces, wraps
 from jepsen_like.sim.config import SimConfig, with_catch_up
 from kvraft.core.replica.retention import LogRetention
-
-if TYPE_CHECKING:
-    from kvraft.core.raft.backlog import Backlog
+lazy from kvraft.core.raft.backlog import Backlog
 
 SLOW_MEMBER: Final = with_catch_up(
     SimConfig(safety_ms=500, snapshot_count=15, memory_log_bytes=0, check_core=False)

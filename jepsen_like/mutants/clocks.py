@@ -1,8 +1,7 @@
 """Mutants of log time: keys expire early or late, or `expiration` shows a wrong date."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, OneTest, Patch, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH
@@ -12,11 +11,7 @@ from kvraft.core.replica.appender import Appender
 from kvraft.core.replica.log_time import LogTime
 from kvraft.core.store.store import Store
 from kvraft.tools.admin import new_cluster
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from kvraft.core.raft.entry import Entry
+lazy from kvraft.core.raft.entry import Entry
 
 LOG_TIME: Final = "tests/core/replica/test_log_time.py"
 CALM: Final = SimConfig(safety_ms=500, clients=2, check_core=False, encoded=False)

@@ -1,7 +1,5 @@
 """`python -m jepsen_like mutants`: inject each mutant, and check that its runs catch it."""
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import multiprocessing

@@ -1,7 +1,5 @@
 """Mutants of the Raft core: commits, votes, reads, and elections that never finish."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

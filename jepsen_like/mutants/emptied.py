@@ -1,7 +1,5 @@
 """Mutants of the rules for members that have lost their data: one for each rule and condition."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Mutants of the client's work queue."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, LayerRuns, define, wraps

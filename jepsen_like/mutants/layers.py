@@ -1,7 +1,5 @@
 """Mutants of fleet, flannel, confd and the client's locks."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

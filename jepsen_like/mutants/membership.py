@@ -1,7 +1,5 @@
 """Mutants of membership changes: which members count for a majority, and when."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jepsen_like.mutants import situations

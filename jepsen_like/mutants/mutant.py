@@ -1,7 +1,5 @@
 """The definition of a mutant and of its runs, and how its patches are applied and undone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -14,9 +12,9 @@ from jepsen_like.sim.nemesis import Action
 ROOT: Final = Path(__file__).parents[2]
 REGRESSIONS: Final = "tests/core/raft/test_regressions.py"
 
-Patch = tuple[Any, str, Any]
+type Patch = tuple[Any, str, Any]
 """Owner (module or class), name of the attribute, and its replacement."""
-Function = Callable[..., Any]
+type Function = Callable[..., Any]
 
 
 class SimRuns(NamedTuple):
@@ -64,7 +62,7 @@ class ProcessRun(NamedTuple):
     """The duration of the load."""
 
 
-NamedRun = SimRuns | LayerRuns | OneTest | ProcessRun
+type NamedRun = SimRuns | LayerRuns | OneTest | ProcessRun
 
 
 class Mutant(NamedTuple):

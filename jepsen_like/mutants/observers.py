@@ -1,9 +1,7 @@
 """Mutants of observers, and of the members that feed them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.mutants.mutant import (
     Function,
@@ -22,9 +20,7 @@ from kvraft.server.feed import feeds as feeding
 from kvraft.server.feed.feeds import Feed, Feeds, Position
 from kvraft.server.observer import replica as observing
 from kvraft.server.observer.replica import MAX_DISTANCE, ObserverState
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.replica.replica import Replica
 
 OBSERVED: Final = ROUGH._replace(
     observers=4, feeds_of_member=1, snapshot_keep_entries=1,

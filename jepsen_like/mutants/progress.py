@@ -1,8 +1,6 @@
 """Mutants of the handling of slow or hung disks: they hold up the cluster, or leadership flaps."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.mutants.mutant import (
     Function,
@@ -27,9 +25,7 @@ from kvraft.core.raft.progress import Progress
 from kvraft.core.replica import appender
 from kvraft.core.replica.proposals import ProposalTable
 from kvraft.core.replica.staleness import Staleness
-
-if TYPE_CHECKING:
-    from kvraft.core.raft.log import RaftLog
+lazy from kvraft.core.raft.log import RaftLog
 
 SICK_DISK: Final = "tests/core/replica/test_sick_disk.py"
 

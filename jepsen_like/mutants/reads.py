@@ -1,7 +1,5 @@
 """Mutants of the rule that a voter's read request confirms the leader: one for each condition."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,18 +1,14 @@
 """Mutants of the Ready loop's order: send, persist, apply, respond."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, Patch, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.storage import Storage
 from kvraft.errors import DiskFull
-
-if TYPE_CHECKING:
-    from kvraft.core.raft.ready import Persist
+lazy from kvraft.core.raft.ready import Persist
 
 _LOST: Final = "refuses its undamaged disk|recovered less|promises what it has not saved"
 _STILL: Final = "acknowledge no write"

@@ -1,7 +1,5 @@
 """All mutants, by topic and by name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.mutants import (

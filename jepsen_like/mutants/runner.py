@@ -4,8 +4,6 @@ A failure counts if it is a violated guarantee, a failed assertion or a member t
 and matches what the mutant expects. Anything else, above all an error in the harness, does not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import inspect
@@ -19,6 +17,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple
+
+lazy import pytest
 
 from jepsen_like.mutants.mutant import (
     ROOT,
@@ -55,7 +55,7 @@ class RunTimeout(Exception):
     """A run did not end."""
 
 
-StageRunner = Callable[[Mutant, ProcessRun], tuple[str, bool, str]]
+type StageRunner = Callable[[Mutant, ProcessRun], tuple[str, bool, str]]
 """Runs a mutant on real members; see `campaign.mutants`."""
 
 
@@ -188,8 +188,6 @@ def _failure(function: Callable[..., Any], arguments: tuple[Any, ...]) -> str:
 
 
 def _run(function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-    import pytest
-
     with pytest.MonkeyPatch.context() as monkeypatch:
         wanted = "monkeypatch" in inspect.signature(function).parameters
         result = function(*arguments, **({"monkeypatch": monkeypatch} if wanted else {}))

@@ -5,8 +5,6 @@ can observe. The seed decides which member leads, and a script fits only some le
 number of seeds.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS

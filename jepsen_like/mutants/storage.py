@@ -1,7 +1,5 @@
 """Mutants of the write-ahead log, snapshots and recovery."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Mutants of the key space and of watches."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jepsen_like.mutants.mutant import (

@@ -1,7 +1,5 @@
 """Mutants of the v3 store: transactions, watches, snapshots, the quota and permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -4,28 +4,22 @@ A write is authorized against the records that its member has applied, however s
 then shows whether these were the records just before the write's entry.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.model import Change
 from kvraft.core.auth.model import GUEST, SWITCH, role_record, user_record
 from kvraft.core.auth.permission import record_bit
-from kvraft.core.raft.entry import EntryKind, decode_conf_change
+from kvraft.core.raft.entry import Entry, EntryKind, decode_conf_change
 from kvraft.core.replica.membership import decode_context
 from kvraft.core.store.request import Request, decode_request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
-    from kvraft.core.raft.entry import Entry
-    from kvraft.core.replica.outcomes import ChangeDone, MemberChange
-    from kvraft.core.replica.proposals import Done
-    from kvraft.server.api.params import Params
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.member import Member
+lazy from kvraft.core.replica.outcomes import ChangeDone, MemberChange
+lazy from kvraft.core.replica.proposals import Done
+lazy from kvraft.server.api.params import Params
 
 # Each of these sets of records can authorize a write.
 BASES: Final = (

@@ -8,23 +8,18 @@ A member that waits for a catch-up gets only one write per second. Each write ex
 the lagging members must fetch, so a write per tick and member could outrun a slow disk.
 """
 
-from __future__ import annotations
-
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim.excuses import Excuse
 from kvraft.core.replica.staleness import TOO_STALE
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.member import Member
 
 # This is the number in docs/guarantees.md.
 AVAILABLE_TIMEOUTS: Final = 10

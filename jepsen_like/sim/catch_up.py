@@ -8,18 +8,14 @@ the link may be the bottleneck. Its values are large, so that a transfer lasts f
 heartbeats are a negligible part of the traffic.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster, Source
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster, Source
+lazy from jepsen_like.sim.member import Member
 
 KEYS: Final = 64
 VALUE_BYTES: Final = 1000

@@ -1,23 +1,16 @@
 """The clients' watches: read promptly, slowly or never, and resumed where they ended."""
 
-from __future__ import annotations
-
 import json
+from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING
+lazy import random
 
 from jepsen_like.base import MILLISECOND_NS, Violation
-from jepsen_like.check.history import Delivered, Watch
+from jepsen_like.check.history import Delivered, History, Watch
 from kvraft.core.store import limits
 from kvraft.core.store.errors import ErrorKind, StoreError
-
-if TYPE_CHECKING:
-    import random
-    from collections.abc import Callable
-
-    from jepsen_like.check.history import History
-    from jepsen_like.sim.cluster import Cluster, Source
-    from kvraft.core.store.watch import Watcher
+lazy from jepsen_like.sim.cluster import Cluster, Source
+lazy from kvraft.core.store.watch import Watcher
 
 WATCHED = (b"/", b"/r", b"/r/k0", b"/d", b"/d/s", b"/d/s/a", b"/t", b"/t/a", b"/q", b"/_x")
 MAX_WATCHES = 300  # of one run

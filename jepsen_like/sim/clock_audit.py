@@ -7,18 +7,14 @@ stamp, only the median clock is known, and takes that place. Every other electio
 the wall clocks.
 """
 
-from __future__ import annotations
-
 from statistics import median_low
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import Heartbeat
 from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.log_time import last_stamp
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.member import Member
 
 
 class _Reading(NamedTuple):

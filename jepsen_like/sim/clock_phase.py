@@ -4,13 +4,12 @@ The property: the key lives for its TTL, and every member and observer shows its
 the wall clocks of the majority. The phase follows the checks of the history.
 """
 
-from __future__ import annotations
-
 import json
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from statistics import median_high, median_low
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.ttls import EARLY_NS, drift_ns, late_limit_ns
@@ -22,12 +21,8 @@ from kvraft.core.raft.quorum import majority
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.sim.cluster import Cluster, Source
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster, Source
+lazy from jepsen_like.sim.member import Member
 
 KEY: Final = b"/clocks/lock"
 TTL_S: Final = 15

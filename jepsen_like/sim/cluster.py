@@ -4,10 +4,8 @@ The cluster owns the agreed log, the ledger and the network, and restarts member
 It is independent of clients and of fault injection.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.committed_log import CommittedLog, TagOf
@@ -18,22 +16,17 @@ from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
 from jepsen_like.sim.observer import FIRST_NUMBER, Observer
-from jepsen_like.sim.state_comparison import MarkAudit, ReferenceStates
+from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, ReferenceStates
 from jepsen_like.sim.v3_audit import V3Audit
 from jepsen_like.sim.world import World
 from kvraft.core.raft import invariants
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.outcomes import MemberInfo
+lazy from jepsen_like.sim.client_watches import WatchOwner
+lazy from jepsen_like.sim.config import SimConfig
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from jepsen_like.sim.client_watches import WatchOwner
-    from jepsen_like.sim.config import SimConfig
-    from jepsen_like.sim.state_comparison import LogHistory
-
-Source = Member | Observer
+type Source = Member | Observer
 """A process that observers can follow and clients can send requests to."""
 
 

@@ -3,8 +3,6 @@
 A single `--seed` repeats exactly that run. Exit status 1 if any seed failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections import Counter

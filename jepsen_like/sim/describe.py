@@ -3,16 +3,11 @@
 Every line is truncated, since values and lists of entries can be of any length.
 """
 
-from __future__ import annotations
+from typing import Any, Final
 
-from typing import TYPE_CHECKING, Any, Final
-
-from jepsen_like.check.history import Outcome
+from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from jepsen_like.check.history import Operation
 
 MAX_CHARS: Final = 120
 ENVELOPE: Final = ("to", "sender")  # shown already, as "m1 -> m2"

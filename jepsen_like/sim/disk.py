@@ -15,8 +15,6 @@ A process that is only killed loses nothing. `PowerCut` is not an `Exception`, s
 cannot catch it. Armed with a countdown, it is raised between any two disk calls, or during a write.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from typing import Final, NamedTuple

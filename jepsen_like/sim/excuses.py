@@ -4,8 +4,6 @@ A run that is excused or skipped passes without proving the guarantee. So it rec
 its set `excuses`, and the summary counts the runs for each name.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from enum import Enum, unique
 

@@ -5,19 +5,15 @@ exits, the other notices once the link works, or else by a timeout. A slow reade
 backpressure to its source, and so does a link with a limited throughput.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim.net import PACKET_BYTES
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Source
-    from jepsen_like.sim.observer import Observer
-    from kvraft.server.feed.feeds import Feed
+lazy from jepsen_like.sim.cluster import Source
+lazy from jepsen_like.sim.observer import Observer
+lazy from kvraft.server.feed.feeds import Feed
 
 # This buffer is far smaller than in production, so that sources have to wait.
 UNSENT_BYTES: Final = 4 << 10

@@ -1,7 +1,5 @@
 """Scales down the constants of log retention, which a simulated log would never reach."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final

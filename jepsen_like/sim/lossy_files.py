@@ -8,8 +8,6 @@ worst power cut. `power_cut` first writes a part of that data, chosen by the sim
 Locks are not simulated: they are taken on the real file immediately.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import random

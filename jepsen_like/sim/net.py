@@ -8,8 +8,6 @@ A link may have a limited throughput. Frames then wait for the bytes that were s
 snapshot has a connection of its own, so it shares the link with the frames packet by packet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,13 +7,12 @@ damages disks, but only of a minority. The outcome of each change is checked aga
 In a run with v3 clients most changes use the v3 API, which also adds and promotes learners.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from jepsen_like.sim.cluster import voters_known_to
+from jepsen_like.sim.cluster import Cluster, voters_known_to
 from jepsen_like.sim.faults.chooser import FaultChooser
 from jepsen_like.sim.faults.disks import draw_damage
 from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
@@ -27,13 +26,8 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
-    from jepsen_like.sim.nemesis import Executor
+lazy from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.nemesis import Executor
 
 MAX_MEMBERS = 7
 # Additions pile up during an outage, and may all succeed after it. Without a limit, the cluster can

@@ -5,20 +5,16 @@ block. Times in it are whole microseconds; members are indices into the list of 
 the run is always shown as text, never as markup.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re
 from bisect import bisect_left
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.sim import describe
 from jepsen_like.sim.timeline import LineFilter, Timeline, lines, member_of
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.trace import Frame, State
+lazy from jepsen_like.sim.trace import Frame, State
 
 HERE: Final = Path(__file__).parent
 MICROSECOND_NS: Final = 1000

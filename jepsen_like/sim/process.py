@@ -1,15 +1,10 @@
 """What simulated members and observers share: incarnations, pauses and the delivery of inputs."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.sim.cluster import Cluster
-    from kvraft.core.replica.retention import SlowReceiver
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from kvraft.core.replica.retention import SlowReceiver
 
 
 class Process:

@@ -11,10 +11,9 @@ and with byte limits so small that the writes during the fault exceed them sever
 `MIXED_FAULTS`, members with a server's settings keep running, and only availability is checked.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from unittest.mock import patch
 
 from jepsen_like.base import SECOND_NS, Violation
@@ -36,12 +35,8 @@ from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.request import Op, Request
 from kvraft.lib import protobuf
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.member import Member
 
 DEFAULTS: Final = SimConfig()
 VALUE_BYTES: Final = 500  # of one write per tick

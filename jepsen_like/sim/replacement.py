@@ -10,13 +10,11 @@ may be compacted. A member of the old history may stay up, without a quorum. Aft
 the defaults, the watches of the old history must fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim.disk import Disk, DiskFiles
@@ -26,7 +24,7 @@ from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
 from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, claimed_ns
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import SnapshotMeta
-from kvraft.core.storage import Identity, Storage
+from kvraft.core.storage import Identity, Recovered, Storage
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
@@ -36,12 +34,9 @@ from kvraft.server.bootstrap.force_new_cluster import forced_log
 from kvraft.server.bootstrap.initial_state import restore
 from kvraft.server.bootstrap.replica_builder import NewCluster, initial_entries
 from kvraft.tools.admin import new_cluster
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
-    from kvraft.core.replica.replica import Frame
-    from kvraft.core.storage import Recovered
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.member import Member
+lazy from kvraft.core.replica.replica import Frame
 
 # Each wait can be long, because observers try their sources in turn, with pauses.
 BUDGET_NS: Final = 120 * SECOND_NS
@@ -50,7 +45,7 @@ MAX_WRITES: Final = 50
 # The new log's target length differs from the old log's length by one of these numbers.
 LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)
 
-Replace = Callable[[list["Member"]], list["Member"]]
+type Replace = Callable[[list[Member]], list[Member]]
 """Writes new data directories for the stopped initial members; returns those to start."""
 
 

@@ -4,8 +4,6 @@ The run is a seed, or a scenario file that `shrink` has written. `--member`, `--
 filter the text, and imply `--text`; the page always holds the whole run.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

@@ -15,8 +15,6 @@
 time with up to six decimals. A file is validated completely before anything is run.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

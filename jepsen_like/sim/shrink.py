@@ -6,8 +6,6 @@ failure: the same text apart from numbers and names. Apart from the time limit t
 deterministic: candidates come in a fixed order, and a run is a function of its scenario.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

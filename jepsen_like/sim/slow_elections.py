@@ -5,18 +5,14 @@ election must end within a few terms, and its winner must stay unless it resigns
 The progress phase checks this after a leader's death and after a restart of all members.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.sim.excuses import Excuse
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.member import Member
 
 LEADER_KILLED: Final = "slow disks and a dead leader"
 ALL_RESTARTED: Final = "slow disks and a restart of all"

@@ -1,15 +1,10 @@
 """Checks `--member-max-behind`: a member that accepts clients was current within that limit."""
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING
 
 from jepsen_like.base import Violation
 from kvraft.core.replica.staleness import Staleness
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.member import Member
 
 
 class CheckedStaleness:

@@ -10,33 +10,28 @@ time or later, at a high enough index. Stores are compared by digest, independen
 checksum under test.
 """
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_right
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from jepsen_like.check.model import Node
+from jepsen_like.check.model import Change, Node
 from kvraft.core.store.marks import Marks, contradict
 from kvraft.core.store.stats import LOGGED_COUNTERS
-
-if TYPE_CHECKING:
-    from jepsen_like.check.committed_log import CommittedLog, Tally
-    from jepsen_like.check.model import Change
-    from jepsen_like.sim.observer import Observer
-    from jepsen_like.sim.v3_audit import V3Audit
-    from jepsen_like.sim.world import World
-    from kvraft.core.raft.entry import Entry
-    from kvraft.core.replica.digests import CheckFrame
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.store.node import EventNode
-    from kvraft.core.store.store import Store
+lazy from jepsen_like.check.committed_log import CommittedLog, Tally
+lazy from jepsen_like.sim.observer import Observer
+lazy from jepsen_like.sim.v3_audit import V3Audit
+lazy from jepsen_like.sim.world import World
+lazy from kvraft.core.raft.entry import Entry
+lazy from kvraft.core.replica.digests import CheckFrame
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.store.node import EventNode
+lazy from kvraft.core.store.store import Store
 
 _counters = attrgetter(*LOGGED_COUNTERS)
-Summary = tuple[object, ...]
+type Summary = tuple[object, ...]
 
 
 class ReferenceStates:

@@ -1,24 +1,18 @@
 """A recorded run as a sequence of lines, which `replay` shows as text and on its page."""
 
-from __future__ import annotations
-
 import heapq
 import re
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
+from jepsen_like.check.history import Operation
 from jepsen_like.sim import describe
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Band, bands
-from jepsen_like.sim.trace import DOWN, Recorder
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from jepsen_like.check.history import Operation
-    from jepsen_like.sim.config import SimConfig
-    from jepsen_like.sim.run import Run
-    from jepsen_like.sim.trace import Event, Frame, State
+from jepsen_like.sim.trace import DOWN, Event, Frame, Recorder, State
+lazy from jepsen_like.sim.run import Run
 
 KINDS: Final = ("frame", "state", "member", "fault", "client", "note")
 LONG_ID: Final = re.compile(r"\b\d{10,20}\b")

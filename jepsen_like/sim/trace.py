@@ -4,15 +4,11 @@ The recorder draws no random numbers, schedules nothing and changes nothing, so 
 fingerprint with and without it. Frames are kept as the immutable objects that production created.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from jepsen_like.sim.world import World
+lazy from jepsen_like.sim.world import World
 
 
 @dataclass(slots=True, eq=False)

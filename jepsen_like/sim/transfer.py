@@ -6,12 +6,9 @@ notice that only later. The receiver restores and stores each chunk as it arrive
 message once everything is durable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim.net import PACKET_BYTES
@@ -19,11 +16,9 @@ from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, StorageError
 from kvraft.server.transport.limits import SNAPSHOT_TRANSFER_TIMEOUT_MS
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.member import Member
-    from kvraft.core.raft.message import InstallSnapshot
-    from kvraft.core.storage.datadir import SnapshotWriter
+lazy from jepsen_like.sim.member import Member
+lazy from kvraft.core.raft.message import InstallSnapshot
+lazy from kvraft.core.storage.datadir import SnapshotWriter
 
 RESET_PROBABILITY = 0.03  # of each chunk
 # This share of the connections breaks silently, as after a power cut or behind a firewall.

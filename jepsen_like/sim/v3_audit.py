@@ -5,10 +5,8 @@ exact times, the input of `check.v3_checkers`. The size and the hash of every st
 that history, and all members and observers must agree on the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from msgpack import packb
@@ -34,13 +32,11 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import finish
 from kvraft.core.store.request import Op
 from kvraft.lib import protobuf
-
-if TYPE_CHECKING:
-    from jepsen_like.check.committed_log import Applied, CommittedLog
-    from jepsen_like.sim.world import World
-    from kvraft.core.mvcc.keyspace import KeySpace
-    from kvraft.core.mvcc.store import MvccStore
-    from kvraft.core.replica.replica import Replica
+lazy from jepsen_like.check.committed_log import Applied, CommittedLog
+lazy from jepsen_like.sim.world import World
+lazy from kvraft.core.mvcc.keyspace import KeySpace
+lazy from kvraft.core.mvcc.store import MvccStore
+lazy from kvraft.core.replica.replica import Replica
 
 EMPTY_BYTES, RECORD_BYTES, LEASE_BYTES = 4096, 256, 512  # what counts towards the quota
 # A longer pause between two commits counts as an outage.

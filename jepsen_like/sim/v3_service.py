@@ -4,13 +4,11 @@ Reads, the dispatch of events and watch streams pause between their slices, so t
 compactions, snapshots and crashes come in between.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from unittest.mock import patch
 
 from jepsen_like.base import MILLISECOND_NS
@@ -20,10 +18,8 @@ from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.messages import WatchRequest, WatchResponse
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.watch import WatchHub, WatchSession
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Source
-    from kvraft.core.replica.reads import Barrier
+lazy from jepsen_like.sim.cluster import Source
+lazy from kvraft.core.replica.reads import Barrier
 
 SMALL_LIMITS: Final = {
     "BATCH": 3, "PAGE_KEYS": 6, "RECLAIM_RECORDS": 40, "SECTION_ROWS": 50,

@@ -4,14 +4,12 @@ Writes go to members; reads, hashes and watches also to observers. A client that
 quota recovers as an operator would. With auth, permissions change while the clients write.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.check import v3_checkers
@@ -51,9 +49,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.replica.renewals import LeaseOutcome
 from kvraft.lib import protobuf
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster, Source
+lazy from jepsen_like.sim.cluster import Cluster, Source
 
 KEYS: Final = tuple(b"%c/%d" % (prefix, number) for prefix in b"abc" for number in range(7))
 INTERVALS: Final = ((b"a/", b"a0"), (b"b/", b"b0"), (b"a/4", b"b/3"), (b"c/2", b"\0"), ALL_KEYS)
@@ -80,7 +76,7 @@ AUTH_ACTIONS: Final = (
     *[messages.USER_ADD, messages.ROLE_ADD, messages.USER_GRANT_ROLE] * 2,
 )
 
-Done = Callable[[Any], None]
+type Done = Callable[[Any], None]
 
 
 class V3Workload:

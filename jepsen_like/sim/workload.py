@@ -6,13 +6,11 @@ nothing was sent. A timeout is `unknown`, as is every outcome that production ma
 some clients then send the same request again.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.check.history import History, Operation, Outcome
@@ -21,15 +19,11 @@ from jepsen_like.sim.client_watches import ClientWatches
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    import random
-
-    from jepsen_like.sim.cluster import Cluster, Source
-    from jepsen_like.sim.member import Member
-    from jepsen_like.sim.observer import Observer
-    from kvraft.core.store.event import Event
-    from kvraft.core.store.machine import Applied
+lazy from jepsen_like.sim.cluster import Cluster, Source
+lazy from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.observer import Observer
+lazy from kvraft.core.store.event import Event
+lazy from kvraft.core.store.machine import Applied
 
 REGISTERS = tuple(b"/r/k%d" % number for number in range(6))
 TREE = (b"/d/a", b"/d/b", b"/d/s/a", b"/d/s/b", b"/d/_h", b"/_x/y")
@@ -43,7 +37,7 @@ READ_SHARE: Final = 0.5
 # This share of the reads is quorum reads, which go to a member instead of the observer.
 QUORUM_SHARE: Final = 0.2
 
-Seen = dict[bytes, tuple[bytes, int]]
+type Seen = dict[bytes, tuple[bytes, int]]
 """Path -> value and modified index, as a client knows them."""
 
 

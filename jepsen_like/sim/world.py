@@ -7,20 +7,16 @@ Invariants: time never goes back; two runs of one seed execute the same actions 
 (`fingerprint` condenses them for comparison).
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter, deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.ttls import MAX_DRIFT_PPM
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.excuses import Excuse, Skip
-    from jepsen_like.sim.trace import Recorder
+lazy from jepsen_like.sim.excuses import Excuse, Skip
+lazy from jepsen_like.sim.trace import Recorder
 
 TRACE_EVENTS: Final = 100  # what a failure report shows
 INSPECT_EVERY: Final = 64  # events

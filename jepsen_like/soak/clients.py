@@ -3,8 +3,6 @@
 A client that keeps reading must get a complete response, or an error that asks it to retry.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -4,8 +4,6 @@ Clients that cancel, time out, reset, half-close, read slowly or stop reading us
 proxy and an observer. No response may be truncated or lost, and no server may hang, leak or grow.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import random

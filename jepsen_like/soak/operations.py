@@ -1,7 +1,5 @@
 """What the clients of the soak request, and the data that they read."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Members, observer and proxy each have a plain port and one with TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """Checks the resources of the servers: memory, CPU, descriptors and gauges."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -3,8 +3,6 @@
 Its writes also give the untidy watchers their events. Only a failover may break its connections.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

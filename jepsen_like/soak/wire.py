@@ -3,8 +3,6 @@
 Client libraries read ahead and close cleanly, so they cannot stall, reset or half-close.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections import deque

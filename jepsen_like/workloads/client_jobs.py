@@ -3,8 +3,6 @@
 They are killed and paused like daemons. After the faults, the queue must drain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -5,8 +5,6 @@ acquired it, and later holders have greater fencing indexes. A killed or paused 
 others no longer than the lock's TTL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

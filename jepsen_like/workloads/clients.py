@@ -5,14 +5,12 @@ its own response is lost. An operation is `failed` only if nothing was sent. Any
 response makes it `unknown`, and so does a response in which the server reports no definite outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.explain import previous_of, value_of
@@ -27,9 +25,7 @@ from jepsen_like.cluster.connection import (
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from kvraft.core.store.request import Op, Request
-
-if TYPE_CHECKING:
-    from jepsen_like.workloads.watch_client import Watcher
+lazy from jepsen_like.workloads.watch_client import Watcher
 
 ROOT: Final = b"/c"
 TIMEOUT_S: Final = 2.0
@@ -214,7 +210,7 @@ class Client:
             self.change_member()
             await asyncio.sleep(REFUSED_PAUSE_S)
             return operation, document
-        except (ConnectionLostError, ValueError):  # a member's response is always JSON
+        except ConnectionLostError, ValueError:  # a member's response is always JSON
             outcome = Outcome.UNKNOWN
         self._recorder.end(operation, outcome)
         if outcome is Outcome.UNKNOWN:

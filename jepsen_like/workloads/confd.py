@@ -3,8 +3,6 @@
 Readers always find a complete file. Soon after the last fault each file matches the keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -8,8 +8,6 @@ be covered by an explicit Resync, whose tree must be the state at its index. Con
 must receive no Resync.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any, Final

@@ -4,8 +4,6 @@ The final count must include every acknowledged increment, and otherwise only in
 outcome. The swapped value contains its writer as well as the number, so that it is unique.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome

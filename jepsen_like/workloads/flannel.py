@@ -4,8 +4,6 @@ Hosts ping each other constantly from their container addresses. The routes are 
 packets must also arrive while members or daemons are down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ Some units must run all the time; others come, change and go. Twice a second the
 are sampled, and `check/units.py` checks the samples.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 Every second machine has its own systemd, if this host allows that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

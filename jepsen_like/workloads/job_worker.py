@@ -5,8 +5,6 @@
 Lines are `WORD JOB SECONDS`, with the time of the run's beginning on the system-wide clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

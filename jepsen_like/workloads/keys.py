@@ -3,8 +3,6 @@
 It has no invariant of its own: the checkers of the whole history check it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

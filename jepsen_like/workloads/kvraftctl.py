@@ -4,8 +4,6 @@ The command fails over by itself. If it applied a write twice, or again after it
 history would have no linearization, and the log would have one value twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

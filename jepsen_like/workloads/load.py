@@ -1,11 +1,9 @@
 """The table of workloads, and the load of a stage: several of them at a shared rate."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster import probes
@@ -84,9 +82,6 @@ WITNESS: Final = "register"
 """Shows that the store works in a stage that has only daemons or v3 clients."""
 
 
-W = TypeVar("W", bound=Workload)
-
-
 class Load:
     """The workloads of one test run."""
 
@@ -96,7 +91,7 @@ class Load:
         self._context = context
         self._seed = seed
 
-    def add(self, name: str, make: Callable[[Context], W], **fields: Any) -> W:
+    def add[W: Workload](self, name: str, make: Callable[[Context], W], **fields: Any) -> W:
         """Add one workload; `fields` override those of its `Context`."""
         rng = random.Random(f"{self._seed}/{name}")
         root = b"%b/%b" % (self._context.root, name.encode())

@@ -6,8 +6,6 @@ holders must have larger tokens, and the resource must never accept a token olde
 seen. The resource is a key changed by compare-and-swap, so the cluster enforces that rule.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ Lines are `WORD NANOSECONDS FENCE`: `take` once it has acquired the lock, and `h
 `lock.held` is true, with the time from before that check. The clock is system-wide.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

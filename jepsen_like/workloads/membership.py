@@ -4,8 +4,6 @@ A removed member never reappears in one server's list. In the end all lists are 
 no removed member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict
@@ -23,7 +21,7 @@ TARGET: Final = "/v2/members"
 LIMIT_S: Final = 60.0
 POLL_S: Final = 0.2
 
-Members = dict[str, tuple[str, ...]]
+type Members = dict[str, tuple[str, ...]]
 """Id -> name and URLs."""
 
 
@@ -78,7 +76,7 @@ async def read_members(cluster: ProcessCluster, number: int, timeout_s: float) -
         if response.status != 200:
             return None
         return {one["id"]: _plain(one) for one in response.document()["members"]}
-    except (NotSentError, ConnectionLostError, json.JSONDecodeError):
+    except NotSentError, ConnectionLostError, json.JSONDecodeError:
         return None
 
 

@@ -5,8 +5,6 @@ may be lost or taken twice, keys must be in real-time order, and no read may sho
 older item is waiting.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

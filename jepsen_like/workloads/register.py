@@ -6,8 +6,6 @@ and it is replaced by a fresh one after some operations. Half of the reads are q
 part in the search; local reads are checked only by their index, like the rest of the history.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.check.history import Outcome

@@ -1,7 +1,5 @@
 """Deliberately stale local reads: the positive control for the linearizability search."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

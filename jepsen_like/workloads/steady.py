@@ -4,8 +4,6 @@ Each starts at a member of its own, and moves to the next if that does not respo
 application timeout. Every write creates a key, which must exist in the end.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Final

@@ -6,8 +6,6 @@ compare those reads and all responses with the model; this workload only checks 
 a TTL are gone in the end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
@@ -28,7 +26,7 @@ TTL_SHARE: Final = 0.3  # of the subtrees get a time to live in the end, instead
 TTL_S: Final = 1
 POLL_S: Final = 0.2
 
-State = dict[bytes, bytes | None]
+type State = dict[bytes, bytes | None]
 """All paths below a subtree's root; None for a directory."""
 
 

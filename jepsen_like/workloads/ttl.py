@@ -7,8 +7,6 @@ less the allowed clock error, and after all faults keys expire promptly. Each ke
 client, is created once, and is left alone after a write of unknown outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -4,8 +4,6 @@
 accepts a write, abandoned leases expire, and the members have the same hash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping
@@ -53,7 +51,7 @@ METHODS: Final[dict[Method, tuple[str, type[Any]]]] = {
 REJECTIONS: Final = (Code.NOT_FOUND, Code.OUT_OF_RANGE)
 """After any other error, the outcome is unknown."""
 
-Defect = Callable[[V3History], V3History]
+type Defect = Callable[[V3History], V3History]
 """Returns a history without the parts that one known defect of a server can affect."""
 
 
@@ -81,7 +79,7 @@ class V3Workload:
             async with asyncio.TaskGroup() as group:
                 for number in range(WATCHERS):
                     group.create_task(follow(number))
-                await work(self._context, list(map(partial, kinds, clients)), stopped)
+                await work(self._context, list(map(partial, kinds, clients, strict=False)), stopped)
         finally:
             for client in clients:
                 await client.change_server()

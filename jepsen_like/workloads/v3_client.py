@@ -1,7 +1,5 @@
 """A gRPC connection to one server at a time: grpcio, with the codec of kvraft."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine
@@ -42,12 +40,12 @@ class V3Client:
         if channel is not None:
             await channel.close()
 
-    async def stream(
+    async def stream[M: protobuf.Message](
         self,
         name: str,
         send: Callable[[Any], Coroutine[Any, Any, None]],
-        response: type[protobuf.M],
-        receive: Callable[[protobuf.M], None],
+        response: type[M],
+        receive: Callable[[M], None],
         seconds: float,
     ) -> None:
         """Run a bidirectional call until it fails or the time is up. Raises NotSentError."""
@@ -62,9 +60,9 @@ class V3Client:
             call.cancel()
             await end_tasks([sender])
 
-    async def call(
-        self, name: str, request: tuple[Any, ...], response: type[protobuf.M], timeout_s: float
-    ) -> protobuf.M:
+    async def call[M: protobuf.Message](
+        self, name: str, request: tuple[Any, ...], response: type[M], timeout_s: float
+    ) -> M:
         """Send one message and receive one. Raises NotSentError or RpcError."""
         channel = await self._connected()
         method = channel.unary_unary(f"/etcdserverpb.{name}")

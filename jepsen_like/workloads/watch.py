@@ -6,8 +6,6 @@ on quiet keys while far more changes happen than the event history holds. In the
 written once more, and everyone still watching it must receive that event.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -10,8 +10,6 @@ another omits is found. On a real etcd streams are replaced by one-shot watches:
 silent after the first event that lies in the past.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

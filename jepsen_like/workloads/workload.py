@@ -5,25 +5,17 @@ checkers of the whole history (one order, real time, watches) are independent of
 what only the workload knows: no increment lost, no two holders of one fencing token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from jepsen_like.check.history import Operation
 from jepsen_like.check.result import CheckResult
-from jepsen_like.workloads.clients import Client
+from jepsen_like.cluster.process_cluster import ProcessCluster
+from jepsen_like.workloads.clients import Client, Recorder
 from kvraft.core.store.request import Op
-
-if TYPE_CHECKING:
-    import random
-
-    from jepsen_like.cluster.process_cluster import ProcessCluster
-    from jepsen_like.workloads.clients import Recorder
-
 
 LAYERS: Final = ("fleet", "confd", "flannel", "locks", "jobs")
 """The workloads that run daemons or programs, by name."""
@@ -81,8 +73,8 @@ async def set_within(event: asyncio.Event, seconds: float) -> bool:
         return False
 
 
-Step = Callable[[], Awaitable[None]]
-ClientStep = Callable[[Client], Awaitable[None]]
+type Step = Callable[[], Awaitable[None]]
+type ClientStep = Callable[[Client], Awaitable[None]]
 
 
 class Pace:

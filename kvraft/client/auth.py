@@ -4,8 +4,6 @@ Once authentication is enabled, all of it requires the role root. A permission's
 or a prefix that ends in `*`. (etcd-2.3.8.md, section 22.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

@@ -7,8 +7,6 @@ Under gevent the loop still gets a real thread. As a greenlet it would mark the 
 as running asyncio, which Django rejects, and it could not refresh locks during a computation.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import atexit

@@ -7,8 +7,6 @@ A watch keeps the copy current, so the cost of a job does not depend on the leng
 copy only proposes jobs: the store decides who gets one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import json
@@ -42,7 +40,7 @@ class JobRecord(NamedTuple):
         """Return the record; None if the text is anything else."""
         try:
             document = json.loads(text or "")
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
         match document:
             case {

@@ -14,8 +14,6 @@ client adds that time to the key's TTL, and neither refreshes nor deletes the ke
 then excludes other clients even if this one gives up or dies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -39,7 +37,7 @@ from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boo
 from kvraft.client.requests import stored_key
 from kvraft.client.watcher import resync_on_reconnect
 
-Outranks = Callable[[str], bool]
+type Outranks = Callable[[str], bool]
 """Given the current holder's value, returns whether this client may preempt that holder."""
 
 log = logging.getLogger(__name__)
@@ -140,7 +138,7 @@ class _ClaimedKey:
                     return False
                 else:
                     await self._wait_until_changed(other)
-            except (KeyNotFound, CompareFailed):
+            except KeyNotFound, CompareFailed:
                 continue  # the holder has changed meanwhile
 
     async def release(self) -> None:
@@ -219,7 +217,7 @@ class _ClaimedKey:
                         self.key, prev_index=node.modified_index
                     )
                 return
-            except (KeyNotFound, NotADirectory):
+            except KeyNotFound, NotADirectory:
                 return
-            except (CompareFailed, DidNotHappen, OutcomeUnknown, ReadFailed):
+            except CompareFailed, DidNotHappen, OutcomeUnknown, ReadFailed:
                 await asyncio.sleep(RETRY_PAUSE_S)

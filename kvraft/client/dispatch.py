@@ -18,8 +18,6 @@ Invariant: once a change may have reached a server, nothing more is sent for tha
 caller has allowed that with `hedging`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random
@@ -55,7 +53,7 @@ HEDGES_PER_LIMIT: Final = 4
 # block with a long time limit, or with none, from stalling on a hung endpoint.
 MAX_HEDGE_DELAY_S: Final = 1.0
 
-_Attempt = asyncio.Task[ApiResponse | None]
+type _Attempt = asyncio.Task[ApiResponse | None]
 
 
 class _Hedging(NamedTuple):

@@ -6,8 +6,6 @@ key is the candidate's id (32 hexadecimal digits), a space, and the value that i
 Every client can read it: `/_elections/NAME/<index>`.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing

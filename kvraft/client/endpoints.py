@@ -30,8 +30,6 @@ client changed the key. Only the application can find out: read with `quorum=Tru
 The recipes exempt their own refreshes and releases; see `dispatch.hedging`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -19,8 +19,6 @@ Error codes 300 to 399 (Raft internals, elections) become `DidNotHappen` or `Out
 depending on their cause. (etcd-2.3.8.md, section 12.)
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

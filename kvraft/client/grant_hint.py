@@ -4,8 +4,6 @@ The keys of locks and elections are outside an application's prefix, where their
 expect them, and the server's error does not name the key.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager

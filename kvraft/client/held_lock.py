@@ -3,8 +3,6 @@
 A claim is a lock on a well-known key; the leadership of an election is a lock, too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,14 +4,12 @@ A failure reports whether the server may have seen the request; the caller decid
 and other endpoints.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache, partial
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
@@ -59,8 +57,6 @@ _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
 _PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"
 
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
-
-_ResponseT = TypeVar("_ResponseT", Response, Stream)
 
 
 class AttemptFailed(Exception):
@@ -175,9 +171,9 @@ class Http:
         future.add_done_callback(self._parsing.discard)
         return await asyncio.shield(future)
 
-    async def _send_with_redirects(
-        self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_ResponseT]]
-    ) -> _ResponseT:
+    async def _send_with_redirects[ResponseT: (Response, Stream)](
+        self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[ResponseT]]
+    ) -> ResponseT:
         """Send, and follow redirects with the same method and body. Raises AttemptFailed.
 
         A redirecting server has not executed the request, so following is safe even for a change.

@@ -1,11 +1,9 @@
 """The key operations of clients, embedded members and fakes, built on `_perform` and `watch`."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from functools import cached_property
-from typing import TypeVar
+from typing import Any
 
 from kvraft.client import requests
 from kvraft.client.backlog import Backlog
@@ -20,10 +18,8 @@ from kvraft.client.once import Period
 from kvraft.client.operations import Derive, KeyOperations, rewrite
 from kvraft.client.refresher import Clock, KeyOwners, boot_time
 from kvraft.client.requests import Request, Value
-from kvraft.client.value_codec import JSON, Codec, V
+from kvraft.client.value_codec import JSON, Codec
 from kvraft.client.work_queue import Queue
-
-H = TypeVar("H", Lock, Claim, Election, Lease)
 
 
 class KeyMethods(KeyOperations):
@@ -217,7 +213,7 @@ class KeyMethods(KeyOperations):
     def _backlogs(self) -> dict[str, Backlog]:
         return {}
 
-    def _track(self, owner: H) -> H:
+    def _track[H: (Lock, Claim, Election, Lease)](self, owner: H) -> H:
         owner._key_owners = self._key_owners
         return owner
 
@@ -290,7 +286,7 @@ class KeyMethods(KeyOperations):
         """
         return self._track(Lease(self, ttl, clock=clock))
 
-    def mapping(
+    def mapping[V = Any](
         self, directory: str, *, codec: Codec[V] = JSON, timeout_s: float | None = None
     ) -> SharedMapping[V]:
         """Return a `SharedMapping`, a dictionary that all clients share.
@@ -307,7 +303,7 @@ class KeyMethods(KeyOperations):
         shared._may_queue = timeout_s is None
         return shared
 
-    def queue(
+    def queue[V = Any](
         self,
         name: str,
         *,

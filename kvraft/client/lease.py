@@ -6,8 +6,6 @@ replaced, changed or deleted, nor keeps it alive for its new owner. Such a key i
 `lost_keys` has the reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -370,7 +368,7 @@ class Lease:
                 index = leased.node.modified_index
                 try:
                     result = await self._operations.refresh(key, self.ttl, prev_index=index)
-                except (OutcomeUnknown, asyncio.CancelledError):
+                except OutcomeUnknown, asyncio.CancelledError:
                     leased.unanswered_index = index
                     raise
         except KeyNotFound:
@@ -380,7 +378,7 @@ class Lease:
             leased.index_unknown = True
         except DidNotHappen:
             leased.index_unknown = False
-        except (OutcomeUnknown, ReadFailed, TimeoutError):
+        except OutcomeUnknown, ReadFailed, TimeoutError:
             pass
         except ClientError as error:
             log.warning("lease: cannot refresh %s: %s", key, error)

@@ -18,8 +18,6 @@ directories of NAME. An administrator frees a lock by deleting the first key; th
 its next refresh, within a third of the TTL.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

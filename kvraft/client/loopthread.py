@@ -18,8 +18,6 @@ iterator refers to the portal. A portal does not survive a fork: threads are not
 child gets a clear error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque
@@ -31,19 +29,13 @@ from typing import (
     Any,
     Concatenate,
     Final,
-    Generic,
     NoReturn,
-    ParamSpec,
     Self,
-    TypeVar,
     cast,
     overload,
 )
 
 from kvraft.client.background_loop import BackgroundLoop
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _END: Final = object()
 
@@ -63,10 +55,12 @@ class Portal:
         )
 
     @overload
-    def call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def call[**P, T](
+        self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
 
     @overload
-    def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
+    def call[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
 
     def call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Call a plain or asynchronous function in the portal's thread, and return its result.
@@ -87,7 +81,7 @@ class Portal:
             if not (self.closed or self._loop.forked):
                 raise
 
-    def submit(
+    def submit[**P, T](
         self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> Future[T]:
         """Schedule a call without waiting; `asyncio.wrap_future` makes the result awaitable."""
@@ -95,7 +89,7 @@ class Portal:
         self._loop.submit(partial(function, *args, **kwargs), future)
         return future
 
-    def iterate(self, iterator: AsyncIterator[T]) -> Iteration[T]:
+    def iterate[T](self, iterator: AsyncIterator[T]) -> Iteration[T]:
         """Wrap an asynchronous iterator in a blocking one; items are fetched on demand."""
         return Iteration(self, iterator)
 
@@ -126,7 +120,7 @@ class Portal:
         return self._loop.closed
 
 
-class Iteration(Generic[T]):
+class Iteration[T]:
     """A blocking iterator over the events of a watch, or over any other asynchronous iterator.
 
     As a context manager, it closes the underlying iterator on exit.
@@ -218,7 +212,7 @@ class Iteration(Generic[T]):
             await close()
 
 
-class SyncProxy(Generic[T]):
+class SyncProxy[T]:
     """Wraps an object in a portal's thread; subclasses define their methods with `blocking`."""
 
     def __init__(self, portal: Portal, wrapped: T) -> None:
@@ -230,13 +224,15 @@ class SyncProxy(Generic[T]):
 
 
 @overload
-def blocking(
+def blocking[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]: ...
 
 
 @overload
-def blocking(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]: ...
+def blocking[**P, T](
+    method: Callable[Concatenate[Any, P], T],
+) -> Callable[Concatenate[Any, P], T]: ...
 
 
 def blocking(method: Callable[..., Any]) -> Callable[..., Any]:

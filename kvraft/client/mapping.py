@@ -5,8 +5,6 @@ that takes long, the watched member is probably stuck: the copy is reloaded, and
 the member that responded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -27,7 +25,7 @@ from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.refresher import RETRY_PAUSE_S
 from kvraft.client.tree import Tree
-from kvraft.client.value_codec import JSON, Codec, V, describe_exception
+from kvraft.client.value_codec import JSON, Codec, describe_exception
 from kvraft.client.watcher import limit_initial_read, resync_on_reconnect
 
 # A write waits this long for the watch to bring it into the local copy. After that, the watched
@@ -77,7 +75,7 @@ class _Changes:
         return names
 
 
-class SharedMapping(Mapping[str, V]):
+class SharedMapping[V = Any](Mapping[str, V]):
     """A dictionary that all clients share; created by `client.mapping(directory)`.
 
         async with client.mapping("/settings") as settings:

@@ -4,8 +4,6 @@ Servers, embedded members and test clusters all produce the same types. Field na
 v2 API, in snake case. (etcd-2.3.8.md, section 5.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

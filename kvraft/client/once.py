@@ -3,8 +3,6 @@
 The key holds a random mark, so a caller can tell after a lost response whether it has won.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

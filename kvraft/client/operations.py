@@ -4,8 +4,6 @@ Locks, elections and leases need nothing else, so they work on both. The v2 API 
 so `rewrite` makes its write conditional on the version that it read, and retries after a conflict.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable
@@ -122,7 +120,7 @@ class KeyOperations(Protocol):
         """Follow the changes of a key, or of all below it."""
 
 
-Derive = Callable[[str | None], Value | None]
+type Derive = Callable[[str | None], Value | None]
 """Maps the old value (None if the key is missing) to the new one (None to write nothing)."""
 
 _JITTER: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, random.Random]] = WeakKeyDictionary()

@@ -5,12 +5,11 @@ A flag overrides its variables, and etcdctl 2's name overrides etcdctl 3's; but 
 Every `kvraftctl` command loads this module, so it imports as little as possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from kvraft.client.codec import without_downgrades
+lazy from kvraft.lib.net import srv
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 # Pairs of flag and environment variable, newest spelling first; the first non-empty one wins.
@@ -21,9 +20,8 @@ PRECEDENCE: Final = (
 )
 _V3_TLS_VARIABLES: Final = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
 
-T = TypeVar("T")
 
-FlagValue = Callable[[str], str]
+type FlagValue = Callable[[str], str]
 """Returns the value of a flag, given its long name; empty if the flag is not set."""
 
 
@@ -79,7 +77,7 @@ def user(flag: FlagValue, environ: Mapping[str, str]) -> str:
     return given
 
 
-def parse_variable(
+def parse_variable[T](
     environ: Mapping[str, str], name: str, parse: Callable[[str], T], warn: Callable[[str], None]
 ) -> T | None:
     """Return a variable's parsed value, or None if it is unset or invalid.
@@ -99,13 +97,11 @@ def look_up_service(domain: str) -> list[str]:
 
     Raises LookupError if neither kind of record can be resolved.
     """
-    from kvraft.lib.net.srv import look_up
-
     urls: list[str] = []
     errors: list[str] = []
     for service, scheme in (("etcd-client-ssl", "https"), ("etcd-client", "http")):
         try:
-            found = look_up(f"_{service}._tcp.{domain}")
+            found = srv.look_up(f"_{service}._tcp.{domain}")
         except LookupError as error:
             errors.append(str(error.args[0]))
             continue

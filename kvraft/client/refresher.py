@@ -9,8 +9,6 @@ This assumes that the clocks on both sides run at the same speed, and that serve
 forward. kvraft uses the leader's time, which is monotonic; with etcd, members' clocks must agree.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -35,7 +33,7 @@ RETRY_PAUSE_S: Final = 0.2
 # When `async with lease` exits, this limit applies only if the task is cancelled during cleanup.
 RELEASE_TIMEOUT_S: Final = 3.0
 
-Clock = Callable[[], float]
+type Clock = Callable[[], float]
 
 
 class ClockOwner(ABC):

@@ -18,8 +18,6 @@ a message that it uses for nothing else. `kvraftctl` resends a write by the same
 After any of these failures a read goes to another endpoint. (etcd-2.3.8.md, sections 11 and 12.)
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Creates a daemon's store client from the daemon's flags."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ssl import SSLContext

@@ -7,13 +7,11 @@ computes or waits. That thread cannot interrupt a block whose lock is lost: test
 `check()`, before anything that needs the lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, MutableMapping, ValuesView
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Final, Self, overload
 
 from kvraft.client.election import Election, Leader, LeaderChanges
 from kvraft.client.errors import ClientError, reject_fork
@@ -22,16 +20,12 @@ from kvraft.client.job import Job
 from kvraft.client.lease import Lease
 from kvraft.client.loopthread import Iteration, Portal, SyncProxy, blocking
 from kvraft.client.mapping import SharedMapping
-from kvraft.client.value_codec import V
 from kvraft.client.work_queue import FailedJob, Queue
-
-H = TypeVar("H", bound=LockBase)
-T = TypeVar("T")
 
 _NO_DEFAULT: Final = object()
 
 
-class SyncLockBase(SyncProxy[H]):
+class SyncLockBase[H: LockBase](SyncProxy[H]):
     """The base of `SyncLock` and `SyncElection`, whose lock is the leadership; see `LockBase`.
 
     Leaving the `with` block raises LockLost if the lock was lost inside it.
@@ -69,7 +63,7 @@ class SyncLockBase(SyncProxy[H]):
         """Wait until the lock is lost, and return True; return False after `timeout_s`."""
         return self._portal.call(_wait_for_event, self._wrapped.lost, timeout_s)
 
-    def _acquire(self, acquire: Callable[..., Awaitable[T]], **options: float | None) -> T:
+    def _acquire[T](self, acquire: Callable[..., Awaitable[T]], **options: float | None) -> T:
         """Run `acquire` in the background thread, with the calling thread as the lock's holder."""
         thread = threading.current_thread()
 
@@ -79,7 +73,7 @@ class SyncLockBase(SyncProxy[H]):
 
         try:
             return self._portal.call(acquire_for_thread)
-        except (ClientError, RuntimeError):
+        except ClientError, RuntimeError:
             raise
         except BaseException:
             # The wait was interrupted, possibly just after the loop had acquired the lock.
@@ -187,7 +181,7 @@ class SyncLease(SyncProxy[Lease]):
         self._portal.call_if_open(lambda: self._wrapped.__aexit__(*error))
 
 
-class SyncJob(SyncLockBase[Job[V]]):
+class SyncJob[V = Any](SyncLockBase[Job[V]]):
     """A job that this thread holds during a `with` block; see `Job`.
 
     The loss of the job cannot interrupt the block, so test `held` between long steps.
@@ -221,7 +215,7 @@ class SyncJob(SyncLockBase[Job[V]]):
             self._portal.call_if_open(self._wrapped._release)
 
 
-class SyncQueue(SyncProxy[Queue[V]]):
+class SyncQueue[V = Any](SyncProxy[Queue[V]]):
     """A blocking work queue, which threads may share; created by `SyncClient.queue`."""
 
     def put(self, value: V) -> str:
@@ -240,7 +234,7 @@ class SyncQueue(SyncProxy[Queue[V]]):
     requeue = blocking(Queue.requeue)
 
 
-class SyncMapping(MutableMapping[str, V]):
+class SyncMapping[V = Any](MutableMapping[str, V]):
     """A dictionary that all clients share; created by `SyncClient.mapping`; see `SharedMapping`.
 
     The local copy is kept current until its client is closed, or its `with` block ends.
@@ -305,7 +299,7 @@ class SyncMapping(MutableMapping[str, V]):
     def pop(self, key: str) -> V: ...
 
     @overload
-    def pop(self, key: str, default: V | T) -> V | T: ...
+    def pop[T](self, key: str, default: V | T) -> V | T: ...
 
     def pop(self, key: str, default: Any = _NO_DEFAULT) -> Any:
         """Delete an item and return its value, or else `default`; atomic across clients."""

@@ -10,8 +10,6 @@ It holds files only: a directory exists while it has content. No I/O. Invariant:
 files are those that the store had at `index`, as far as the watch has reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final

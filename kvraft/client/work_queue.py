@@ -1,11 +1,9 @@
 """A work queue with at-least-once delivery. `backlog.py` has its keys, and `job.py` its rules."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, Generic
+from typing import Any, Final
 
 from kvraft.client.backlog import JOBS, Backlog, JobRecord
 from kvraft.client.errors import KeyNotFound
@@ -13,10 +11,8 @@ from kvraft.client.job import Job
 from kvraft.client.operations import rewrite
 from kvraft.client.refresher import check_ttl
 from kvraft.client.requests import stored_key
-from kvraft.client.value_codec import Codec, V
-
-if TYPE_CHECKING:
-    from kvraft.client.key_methods import KeyMethods
+from kvraft.client.value_codec import Codec
+lazy from kvraft.client.key_methods import KeyMethods
 
 # A worker rewrites a job with its error. With this limit, that always fits into a request.
 MAX_JOB_BYTES: Final = 1 << 20
@@ -24,7 +20,7 @@ NOT_A_JOB: Final = "this key was not written by `put`, or by a newer release"
 
 
 @dataclass(frozen=True)
-class FailedJob(Generic[V]):
+class FailedJob[V = Any]:
     """A job that was set aside.
 
     Attributes:
@@ -46,7 +42,7 @@ class FailedJob(Generic[V]):
         return self._codec.decode(self.text)
 
 
-class Queue(Generic[V]):
+class Queue[V = Any]:
     """A work queue; created by `client.queue(name)`.
 
         emails = client.queue("emails")

@@ -4,8 +4,6 @@ It has no names, labels or output format. Invariant: the counts of the buckets a
 number of observations.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 

@@ -5,8 +5,6 @@ flags without any communication. Ids are stored once computed, and never recompu
 valid id. In text they are hexadecimal without leading zeros; they sort as numbers, not as text.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

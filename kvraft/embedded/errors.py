@@ -12,18 +12,13 @@
 Operations raise the errors of `kvraft.client.errors`, as those of a client do.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed
 from kvraft.errors import KvraftError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class StartFailed(KvraftError):
@@ -50,7 +45,7 @@ class NodeRemoved(KvraftError):
     """The member was permanently removed from its cluster."""
 
 
-def yields_before_retry(
+def yields_before_retry[**P, T](
     method: Callable[P, Coroutine[Any, Any, T]],
 ) -> Callable[P, Coroutine[Any, Any, T]]:
     """Let other tasks run before a retryable error is raised, or a retry loop would starve them."""
@@ -59,7 +54,7 @@ def yields_before_retry(
     async def call(*args: P.args, **kwargs: P.kwargs) -> T:
         try:
             return await method(*args, **kwargs)
-        except (DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed):
+        except DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed:
             await asyncio.sleep(0)
             raise
 

@@ -5,13 +5,11 @@ The base class of `Node`. `KeyMethods` validates the arguments of a write and bu
 is no authentication or authorization.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 from kvraft.client import requests
 from kvraft.client.codec import KEYS
@@ -34,15 +32,11 @@ from kvraft.embedded.watch import NodeWatch
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import BadParameters, parse_params
 from kvraft.server.http.target import decode_path
-
-if TYPE_CHECKING:
-    from kvraft.core.store.event import Event
-    from kvraft.server.running_member import RunningMember
-    from kvraft.server.runtime.member import Member
+lazy from kvraft.core.store.event import Event
+lazy from kvraft.server.running_member import RunningMember
+lazy from kvraft.server.runtime.member import Member
 
 _KEYS_PREFIX_LENGTH = len(KEYS)
-
-T = TypeVar("T")
 
 
 class DirectKeys(KeyMethods):
@@ -57,7 +51,9 @@ class DirectKeys(KeyMethods):
         self._loop: asyncio.AbstractEventLoop | None = None  # of the latest start
         self._waiting_calls: set[Callable[[Unavailable], None]] = set()  # see `_wait_for`
 
-    async def _wait_for(self, done: asyncio.Future[T], deliver: Callable[[Unavailable], None]) -> T:
+    async def _wait_for[T](
+        self, done: asyncio.Future[T], deliver: Callable[[Unavailable], None]
+    ) -> T:
         """Wait until the member calls `deliver`. A failed node calls it too, because an interrupt
         may have come after the member forgot the request, and before it delivered the outcome.
         """

@@ -7,8 +7,6 @@ Invariant: each call gets its own copy of the context. So a variable that one ca
 become state that snapshots omit, and no context is entered twice.
 """
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, copy_context

@@ -1,7 +1,5 @@
 """Reports unusable methods and unseen exceptions of a state machine, and excuses its waits."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable

@@ -6,21 +6,17 @@ arrive in order, in a later event loop iteration; a slow reader pauses the write
 first, and aborting resets both ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen
 from kvraft.lib import system
 from kvraft.lib.net.addresses import server_address
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.client_connection import Connection
-    from kvraft.lib.http.pool import Dial
+lazy from kvraft.lib.http.client_connection import Connection
+lazy from kvraft.lib.http.pool import Dial
 
 # A writer is paused when more than this many bytes are unread, as with asyncio's sockets.
 PIPE_HIGH_WATER_BYTES: Final = 64 << 10
@@ -174,7 +170,7 @@ def connect_protocols(
     client.connection_made(near)
 
 
-Accept = Callable[[], asyncio.Protocol]
+type Accept = Callable[[], asyncio.Protocol]
 """Creates the server's side of a new connection. Raises NodeStopped."""
 
 

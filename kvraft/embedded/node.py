@@ -4,15 +4,13 @@ It sets no signal handlers, configures no logging and changes nothing else in th
 fork, an active node belongs to the parent: the child cannot use, stop or start it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast
+from typing import Any, Self, Unpack, cast
 from weakref import WeakSet
 
 from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed
@@ -58,20 +56,13 @@ from kvraft.embedded.startup import NodeStarter, Sockets, join_data
 from kvraft.lib import system
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.runtime.member import HEALTH_TIMEOUT_MS
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    from kvraft.client.client import Client
-    from kvraft.core.storage import Identity
-    from kvraft.lib.clock import Clock
-    from kvraft.server.running_member import RunningMember
-    from kvraft.server.transport.memory import MemoryNetwork
-
-    # `typing` has defaults only from Python 3.13.
-    M = typing_extensions.TypeVar("M", bound=Machine | None, default=Machine | None, covariant=True)
-else:
-    M = TypeVar("M", covariant=True)
+lazy from kvraft.client.client import Client
+lazy from kvraft.core.storage import Identity
+lazy from kvraft.embedded.memory_client import MemoryClient
+lazy from kvraft.lib.clock import Clock
+lazy from kvraft.server.running_member import RunningMember
+lazy from kvraft.server.transport.memory import MemoryNetwork
+lazy from kvraft.server.v3 import maintenance as v3
 
 # Otherwise Python would print our warnings in applications that configure no logging.
 logging.getLogger("kvraft").addHandler(logging.NullHandler())
@@ -79,7 +70,7 @@ logging.getLogger("kvraft").addHandler(logging.NullHandler())
 _POLL_S = 0.001
 _REMOVED = "it was removed from its cluster"
 _NO_LEADER = "it knows no leader; a quorum of the members must be running and connected"
-MakeMachine = Callable[[], Machine]
+type MakeMachine = Callable[[], Machine]
 _OWN_KEYWORDS = {*NodeArguments._fields, "state_machine"} - {"options"}
 
 
@@ -101,7 +92,7 @@ class _StartStep:
         await self.ended.wait()
 
 
-class Node(DirectKeys, Generic[M]):
+class Node[M: Machine | None = Machine | None](DirectKeys):
     """A cluster member inside this process; by default a single-member cluster.
 
         async with kvraft.Node("/var/lib/app") as node:
@@ -585,7 +576,7 @@ class Node(DirectKeys, Generic[M]):
         """
         try:
             await self._request_removal()
-        except (DidNotHappen, MembershipError, OutcomeUnknown):
+        except DidNotHappen, MembershipError, OutcomeUnknown:
             if not self._knows_of_removal():
                 raise
         # The others may need this member until they know that its removal is committed.
@@ -636,8 +627,6 @@ class Node(DirectKeys, Generic[M]):
     async def version(self) -> dict[str, Any]:
         """Return the versions that `/version` reports."""
         if self.running_member.v3 is not None:
-            from kvraft.server.v3 import maintenance as v3  # loaded only with `enable_v3`
-
             return v3.version_document(self.running_member.config.v3.version)
         version = self.running_member.member.cluster_version or "not_decided"
         return {"etcdserver": SERVER_VERSION, "etcdcluster": version}
@@ -653,9 +642,6 @@ class Node(DirectKeys, Generic[M]):
         to the application's event loop, and has to be closed. Unlike direct calls, its requests are
         subject to authentication and permissions.
         """
-        # Imported lazily: applications that call the node directly need no HTTP client.
-        from kvraft.embedded.memory_client import MemoryClient
-
         hosts = {memory_host(self.name): self.accept}
         return MemoryClient([memory_client_url(self.name)], hosts, **settings)
 

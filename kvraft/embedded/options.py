@@ -5,13 +5,12 @@ their types. The values are parsed and validated by the server's own code, whose
 translated to name the keyword. No environment variable is read.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import cache
-from typing import Final, Literal, TypeAlias, TypedDict
+from typing import Final, Literal, TypedDict
+lazy from difflib import get_close_matches
 
 from kvraft.lib.program.flags import FlagValueError
 from kvraft.lib.program.process import StartRefused
@@ -19,10 +18,10 @@ from kvraft.lib.quoting import without_credentials
 from kvraft.server.bootstrap import etcd3_flags, server_flags
 from kvraft.server.bootstrap.settings import ServerSettings, build_settings
 
-FilePath: TypeAlias = str | os.PathLike[str] | None
-Words: TypeAlias = str | Sequence[str] | None
+type FilePath = str | os.PathLike[str] | None
+type Words = str | Sequence[str] | None
 """A list, or its items separated by commas."""
-Duration: TypeAlias = int | str | None
+type Duration = int | str | None
 """A number in the unit of the flag, or a duration such as "30s"."""
 
 
@@ -104,8 +103,6 @@ def check_keywords(keywords: Collection[str], accepted: Collection[str]) -> None
         if _flag_name(keyword) in _flag_names():
             reasons = (reason for prefixes, reason in _REASONS if keyword.startswith(prefixes))
             raise TypeError(f"{keyword}: {next(reasons, 'this flag does not apply here')}")
-        from difflib import get_close_matches  # only for this error
-
         hints = (f"; did you mean {match!r}?" for match in get_close_matches(keyword, accepted, 1))
         raise TypeError(f"unexpected keyword argument {keyword!r}{next(hints, '')}")
 

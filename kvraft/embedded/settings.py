@@ -5,23 +5,19 @@ and no default data directory, and it has a few arguments of its own, such as `c
 `tick_ms`. Members of one process share a `MemoryNetwork` and address each other by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
 from kvraft.embedded.options import NodeOptions, flag_text, parse_options
 from kvraft.lib import system
+from kvraft.lib.clock import Clock
 from kvraft.lib.net.urls import UrlError, format_url, normalize_url, parse_address
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
+from kvraft.server.transport.memory import MemoryNetwork
 from kvraft.server.webui.modes import MODES
-
-if TYPE_CHECKING:
-    from kvraft.lib.clock import Clock
-    from kvraft.server.transport.memory import MemoryNetwork
 
 DEFAULT_TICK_MS: Final = 100
 """For a lone member, which needs no heartbeats, and for members on other machines."""

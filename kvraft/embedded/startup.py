@@ -7,20 +7,19 @@ on the disk.
 Invariant: whatever `NodeStarter.start` has opened is closed when it raises, or by `stop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec
+from typing import Any, Final, NamedTuple
 
 from kvraft.core.ids import format_id
-from kvraft.core.raft.entry import NO_STATE
+from kvraft.core.raft.entry import NO_STATE, Entry, HardState
 from kvraft.core.replica.membership import members_from_records
-from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage, wal
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.core.storage import Files, Identity, PosixFiles, Recovered, Storage, wal
 from kvraft.core.storage.datadir import Paths, next_start
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
@@ -51,13 +50,9 @@ from kvraft.server.monitoring.port import MonitoringPort
 from kvraft.server.running_member import MemberConfig, RunningMember, bound_url, member_config
 from kvraft.server.runtime.disk_queue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.transport.memory import MemoryNetwork
-
-if TYPE_CHECKING:
-    from kvraft.core.raft.entry import Entry, HardState
-    from kvraft.core.replica.outcomes import MemberInfo
-    from kvraft.core.storage import Files
-    from kvraft.core.store.machine import Applied, Machine
-    from kvraft.server.bootstrap.settings import ServerSettings
+lazy from kvraft.core.store.machine import Applied, Machine
+lazy from kvraft.server.bootstrap import admission
+lazy from kvraft.server.bootstrap.settings import ServerSettings
 
 # An in-memory node without a peer port uses log segments of this size. They are small, so that the
 # log's memory is freed soon after a snapshot.
@@ -287,8 +282,6 @@ class NodeStarter:
 
     async def withdraw(self, running: RunningMember) -> None:
         """Stop a member whose join has failed, and remove it; then its data is useless."""
-        from kvraft.server.bootstrap import admission  # it loads a client
-
         await running.stop()
         assert running.config.certificates is not None
         context = running.config.certificates.peer.client_context
@@ -405,8 +398,6 @@ class NodeStarter:
         self, opened: OpenedMember | None, certificates: Certificates, had_directory: bool
     ) -> None:
         """Remove the traces of a first start with `join`, here and in the cluster."""
-        from kvraft.server.bootstrap import admission  # it loads a client
-
         server = self.settings.server
         if opened is not None and not opened.initial_member_ids:  # its log is still empty
             self._delete_data()
@@ -469,10 +460,7 @@ def _as_start_failure(*kinds: type[Exception]) -> Iterator[None]:
         raise StartFailed(in_keywords(message)) from cause
 
 
-P = ParamSpec("P")
-
-
-async def _open_in_thread(
+async def _open_in_thread[**P](
     open_function: Callable[P, OpenedMember | None], *args: P.args, **kwargs: P.kwargs
 ) -> OpenedMember | None:
     """Open a data directory in a thread; if the caller is cancelled, close it again."""

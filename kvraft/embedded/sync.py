@@ -7,12 +7,10 @@ A background thread runs the event loop. Several threads may call. A node that i
 stopped when the process exits; after a fork, only the parent can use it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable
-from typing import Any, Concatenate, ParamSpec, Self
+from typing import Any, Concatenate, Self
 
 from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.client.sync import SyncClient, SyncKeyOperations
@@ -20,10 +18,8 @@ from kvraft.core.store.machine import Machine
 from kvraft.embedded.cluster import Cluster, Links
 from kvraft.embedded.node import Node
 
-P = ParamSpec("P")
 
-
-def _same_arguments(
+def _same_arguments[**P](
     _constructor: Callable[Concatenate[Any, P], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
     """Tell type checkers and editors that a constructor takes the arguments of another."""

@@ -9,10 +9,8 @@ from the watcher only when it is yielded. A watch takes its start index only fro
 caught up, because the replay of the log would look like new events.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from kvraft.client import requests
 from kvraft.client.errors import KeyNotFound, NotADirectory
@@ -23,13 +21,10 @@ from kvraft.core.store.path import clean
 from kvraft.embedded.errors import NodeStopped, yields_before_retry
 from kvraft.embedded.values import decode_text, watch_event
 from kvraft.server.api.keys import START_POLL_MS
-
-if TYPE_CHECKING:
-    from kvraft.core.store.watch import Watcher
-    from kvraft.embedded.keys import DirectKeys
-    from kvraft.server.api.errors import ErrorCode
-    from kvraft.server.running_member import RunningMember
-
+lazy from kvraft.core.store.watch import Watcher
+lazy from kvraft.embedded.keys import DirectKeys
+lazy from kvraft.server.api.errors import ErrorCode
+lazy from kvraft.server.running_member import RunningMember
 
 INITIAL = "initial"
 

@@ -4,8 +4,6 @@ Even after a crash, the destination is the old file or the new one. The exceptio
 that is a mount point, which can only be overwritten in place.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

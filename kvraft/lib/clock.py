@@ -4,8 +4,6 @@ The consensus core never reads a clock: it receives real time as ticks, and the 
 it as timestamps in the log. Safety depends on neither.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final, Protocol
 

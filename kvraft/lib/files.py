@@ -14,8 +14,6 @@ Background: Pillai et al., "All File Systems Are Not Created Equal", OSDI 2014; 
 "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -220,7 +218,7 @@ class PosixFiles:
     def exists(self, path: str) -> bool:
         try:
             os.stat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         return True
 
@@ -262,7 +260,7 @@ class PosixFiles:
         # An open file keeps its inode number, even on file systems that synthesize them.
         try:
             return not os.path.samestat(os.stat(path), os.fstat(handle))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return True
         except OSError:
             return False

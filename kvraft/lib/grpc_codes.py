@@ -1,7 +1,5 @@
 """The status codes of gRPC, for the v3 API and for the transports below it."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

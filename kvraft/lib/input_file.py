@@ -1,7 +1,5 @@
 """Reads a whole file that the user has named, up to a limit too large to allocate in advance."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -10,8 +10,6 @@
   mode unless that gave access to all users.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import stat
@@ -27,7 +25,7 @@ from kvraft.lib import system
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.files import FILE_MODE, TEMPORARY_SUFFIX, PosixFiles, with_read_only_advice
 
-Write = Callable[[bytes], None]
+type Write = Callable[[bytes], None]
 
 
 class OutputError(CallerError):

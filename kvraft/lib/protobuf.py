@@ -19,8 +19,6 @@ Invariants: decode(type(m), encode(m)) == m, with lists for sequences; any other
 message or raises DecodeError.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from functools import lru_cache
@@ -29,9 +27,7 @@ from typing import (
     Annotated,
     Any,
     Final,
-    Generic,
     NamedTuple,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -73,11 +69,10 @@ _SHORT: Final = 1 << 56
 _UNLIMITED: Final = _SHORT
 _BYTE: Final = [bytes([number]) for number in range(256)]
 
-Message = tuple[object, ...]
+type Message = tuple[object, ...]
 """An instance of any message class."""
-Value = Any
+type Value = Any
 """The value of a field; its `FieldSchema` says of which type."""
-M = TypeVar("M", bound=Message)
 
 new_message: Final = tuple.__new__
 """Builds a message from all its fields, in a third of the time that its class takes.
@@ -360,7 +355,9 @@ def varint(number: int) -> bytes:
 # --- decoding --------------------------------------------------------------------------------
 
 
-def decode(message: type[M], data: bytes, max_fields: int, max_depth: int = MAX_DEPTH) -> M:
+def decode[M: Message](
+    message: type[M], data: bytes, max_fields: int, max_depth: int = MAX_DEPTH
+) -> M:
     """Decode a message, skipping unknown fields. Raises DecodeError.
 
     `max_fields` limits the work: a megabyte can hold half a million empty messages.
@@ -390,7 +387,7 @@ class _OpenMessage:
             self.values[field.position] = [item]
 
 
-class Decoder(Generic[M]):
+class Decoder[M: Message]:
     """As `decode`, but it can pause between any two fields."""
 
     def __init__(

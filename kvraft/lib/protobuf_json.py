@@ -8,8 +8,6 @@ integers in any notation of JSON, quoted or not: all that etcd 3.4 or 3.5 accept
     the same, as input only                         {"key":[107],"lease":3e2,"prevKv":true}
 """
 
-from __future__ import annotations
-
 import json
 import re
 from binascii import a2b_base64, b2a_base64
@@ -22,7 +20,6 @@ from kvraft.lib import protobuf
 from kvraft.lib.protobuf import (
     DecodeError,
     FieldSchema,
-    M,
     Message,
     Schema,
     TooManyFields,
@@ -123,7 +120,7 @@ class _Output:
         return True
 
 
-def _put_message(out: _Output, message: Message) -> Generator[None, None, None]:
+def _put_message(out: _Output, message: Message) -> Generator[None]:
     out.add(b"{")
     comma = b""
     for field in schema_of(type(message)).fields:
@@ -167,7 +164,7 @@ def _put_at_once(out: _Output, field: FieldSchema, items: Value, at: int) -> int
     return 1
 
 
-def _put_base64(out: _Output, data: bytes) -> Generator[None, None, None]:
+def _put_base64(out: _Output, data: bytes) -> Generator[None]:
     out.add(b'"')
     for start in range(0, len(data), BASE64_SLICE_BYTES):
         out.add(b2a_base64(data[start : start + BASE64_SLICE_BYTES], newline=False))
@@ -189,7 +186,7 @@ def _encode_scalar(field: FieldSchema, value: Value) -> bytes:
     return b"%d" % value if field.json_number else b'"%d"' % value
 
 
-def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
+def decode_all[M: Message](message: type[M], data: bytes, max_fields: int) -> list[M]:
     """Decode concatenated documents, ignoring unknown fields.
 
     Raises DecodeError; TrailingData if some documents were valid.
@@ -200,7 +197,9 @@ def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
     return messages
 
 
-def decode_in_slices(message: type[M], data: bytes, max_fields: int) -> Generator[None, None, M]:
+def decode_in_slices[M: Message](
+    message: type[M], data: bytes, max_fields: int
+) -> Generator[None, None, M]:
     """Decode the first document; none counts as `{}`. Yields after each slice of work."""
     messages: list[M] = []
     for count, _ in enumerate(_decode_documents(message, data, max_fields, messages)):
@@ -212,9 +211,9 @@ def decode_in_slices(message: type[M], data: bytes, max_fields: int) -> Generato
     return messages[0] if messages else message()
 
 
-def _decode_documents(
+def _decode_documents[M: Message](
     message: type[M], data: bytes, max_fields: int, messages: list[M]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Append to `messages`. Yields around each document, and before each message in it."""
     field_count = len(data.translate(None, _NOT_PUNCTUATION))
     text = data.decode("utf-8", "replace").removeprefix("\ufeff")
@@ -258,7 +257,7 @@ def _fields_by_name(message: type[Message]) -> dict[str, FieldSchema]:
     }
 
 
-def _decode_message(
+def _decode_message[M: Message](
     message: type[M], document: object, depth_left: int
 ) -> Generator[None, None, M]:
     yield

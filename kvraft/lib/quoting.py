@@ -5,8 +5,6 @@ those messages, so the quoting is part of the interface. Logged text must not fo
 the reader's terminal, or reveal a password.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

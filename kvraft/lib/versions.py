@@ -1,13 +1,13 @@
 """The versions of etcd and fleet that kvraft emulates; its own is `kvraft.__version__`."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
+lazy from _ssl import OPENSSL_VERSION
 
 from kvraft import __version__
 from kvraft.errors import StorageError
 from kvraft.lib import limits
+lazy from kvraft.lib import system
 
 SERVER_VERSION: Final = "2.3.8"
 """The version that is reported to clients and scripts, which may rely on it."""
@@ -60,11 +60,6 @@ def server_version(*, v3: bool, v3_version: str = V3_SERVER_VERSION) -> str:
 
 def version_text(*, v3: bool = False, v3_version: str = V3_SERVER_VERSION) -> str:
     """The text of `--version`; tools read its first line only."""
-    # Importing `ssl` would take several times as long as importing `_ssl`.
-    from _ssl import OPENSSL_VERSION
-
-    from kvraft.lib import system  # imported late: it loads `socket`
-
     python = sys.implementation.name
     return (
         f"etcd Version: {server_version(v3=v3, v3_version=v3_version)}\n"

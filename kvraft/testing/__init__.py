@@ -9,8 +9,6 @@ set up auth and TLS. `fakekeys.py` is a fake store for the virtual time of `virt
 Importing this package imports nothing else, since pytest does so in every run (see `plugin.py`).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

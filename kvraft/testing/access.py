@@ -1,13 +1,15 @@
 """The auth and TLS options of a test cluster: what its members demand, and its clients need."""
 
-from __future__ import annotations
+from typing import Any, Final, Literal, NamedTuple
 
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+lazy import bcrypt
 
-if TYPE_CHECKING:
-    from kvraft.embedded.node import Node
+lazy from kvraft.core.mvcc import messages
+lazy from kvraft.embedded.node import Node
+lazy from kvraft.server.api.password import MAX_PASSWORD_BYTES
+lazy from kvraft.server.v3.member_backend import MemberBackend
 
-TlsMode = bool | Literal["mutual"]
+type TlsMode = bool | Literal["mutual"]
 
 ROOT: Final = "root"
 DEFAULT_PASSWORD: Final = "secret"
@@ -50,13 +52,6 @@ async def enable_v2_auth(leader: Node, password: str) -> None:
 
 async def enable_v3_auth(leader: Node, password: str) -> None:
     """Like `enable_v2_auth`, for the v3 API."""
-    # Imported lazily: few clusters need them.
-    import bcrypt
-
-    from kvraft.core.mvcc import messages
-    from kvraft.server.api.password import MAX_PASSWORD_BYTES
-    from kvraft.server.v3.member_backend import MemberBackend
-
     assert leader.running_member.v3 is not None, "started with enable_v3"
     backend = leader.running_member.v3.backend
     assert isinstance(backend, MemberBackend)

@@ -1,7 +1,5 @@
 """Creates the certificates of a test cluster: a CA, and one each for its members and clients."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple

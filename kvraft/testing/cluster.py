@@ -8,12 +8,10 @@ tests may make them, too. Any v2 client can use `cluster.urls`, in any thread or
 thread, so a busy machine causes no spurious elections.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import cached_property, wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, cast, overload
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
@@ -22,23 +20,18 @@ from kvraft.testing.access import Credentials, TlsMode
 from kvraft.testing.control import TICK_MS, AsyncCluster
 from kvraft.testing.hints import explain_v3_keys
 from kvraft.testing.remote import START, RemoteCluster
-
-if TYPE_CHECKING:
-    from kvraft.client.client import Client
-    from kvraft.client.sync import SyncClient
-
-P = ParamSpec("P")
-T = TypeVar("T")
+lazy from kvraft.client.client import Client
+lazy from kvraft.client.sync import SyncClient
 
 
 @overload
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[AsyncCluster, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Cluster, P], T]: ...
 
 
 @overload
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[AsyncCluster, P], T],
 ) -> Callable[Concatenate[Cluster, P], T]: ...
 
@@ -53,7 +46,7 @@ def _blocking(method: Callable[..., object]) -> Callable[..., object]:
     return call
 
 
-def _awaitable(
+def _awaitable[**P, T](
     method: Callable[Concatenate[AsyncCluster, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[AwaitableCluster, P], Awaitable[T]]:
     """Like `_blocking`, for `await`."""
@@ -243,8 +236,6 @@ class Cluster(_Secured):
         It has the credentials for `auth` and `tls`, unless `settings` has others. It uses the v2
         API, whose keys are separate from those of v3.
         """
-        from kvraft.client.sync import SyncClient
-
         client = SyncClient(self.urls, **self._client_settings(settings))
         if self._enable_v3:
             explain_v3_keys(cast("Client", client._wrapped))
@@ -260,8 +251,6 @@ class Cluster(_Secured):
 
     def async_client(self, **settings: Any) -> Client:
         """Return a new client for the caller's event loop; close it, or use `async with`."""
-        from kvraft.client.client import Client
-
         client = Client(self.urls, **self._client_settings(settings))
         if self._enable_v3:
             explain_v3_keys(client)

@@ -13,8 +13,6 @@ Each operation, counted from 0, can be given a fault, which decides both what ha
 and what the caller learns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import math

@@ -1,18 +1,14 @@
 """Makes the error name its cause when a test confuses the v2 and v3 APIs."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.grpc_codes import Code
 from kvraft.server.http.response import JSON, NO_GRPC, PLAIN_ERROR, V3_PREFIXES
 from kvraft.server.http.router import NOT_FOUND
-
-if TYPE_CHECKING:
-    from kvraft.client.client import Client
-    from kvraft.embedded.node import Node
-    from kvraft.server.api.member_connection import MemberConnection
+lazy from kvraft.client.client import Client
+lazy from kvraft.embedded.node import Node
+lazy from kvraft.server.api.member_connection import MemberConnection
 
 _OLDEST_V3_PREFIX: Final = b"/v3alpha/"  # etcd3gw chooses it when `/version` reports 2.3
 _NO_V3: Final = f"{NO_GRPC} (in tests: use the fixture kvraft_v3_server, or enable_v3=True)"

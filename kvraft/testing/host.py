@@ -4,8 +4,6 @@ It reads requests from standard input, and writes responses and log records to s
 the end of its input it closes all clusters and exits, so it never outlives the test process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -31,7 +29,7 @@ MAX_QUEUED_RECORDS: Final = 10_000
 # unless the event loop is stuck.
 EXIT_TIMEOUT_S: Final = 10.0
 
-Outbox = SimpleQueue[Response | logging.LogRecord]
+type Outbox = SimpleQueue[Response | logging.LogRecord]
 
 
 class _Clusters:

@@ -1,7 +1,5 @@
 """Checks that an application's state machine would stay equal on all members."""
 
-from __future__ import annotations
-
 import reprlib
 import sys
 import warnings

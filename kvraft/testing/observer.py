@@ -4,21 +4,16 @@ It runs the server of `kvraft --proxy observe`. But the cluster supplies the rea
 it needs no data directory, and can be partitioned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.server.monitoring.status import status_of
 from kvraft.server.observer.server import ObserverServer
 from kvraft.server.proxy.main import MemberUrls
+lazy from kvraft.embedded.node import Node
 
-if TYPE_CHECKING:
-    from kvraft.embedded.node import Node
-
-ReachableMembers = Callable[[], Sequence["Node"]]
+type ReachableMembers = Callable[[], Sequence[Node]]
 """Returns the members that are not cut off, running or not."""
 
 

@@ -3,8 +3,6 @@
 `machines.py` uses it for the outcomes of commands, and for state machines without a digest.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterable, Mapping, Set, ValuesView

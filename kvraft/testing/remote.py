@@ -8,8 +8,6 @@ Calls travel over two pipes. They need no socket, clock or event loop, which tes
 Invariant: a caller holds no lock, so a signal handler or finalizer may interrupt it with a call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import itertools

@@ -1,14 +1,10 @@
 """An event loop in virtual time, which jumps to the next timer whenever all tasks are waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class _Selector(selectors.DefaultSelector):
@@ -43,7 +39,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self.now_s
 
 
-def run(main: Coroutine[Any, Any, T], *, debug: bool = True) -> T:
+def run[T](main: Coroutine[Any, Any, T], *, debug: bool = True) -> T:
     """Like `asyncio.run`, in virtual time; `debug=False` is about five times faster."""
     with asyncio.Runner(debug=debug, loop_factory=VirtualLoop) as runner:
         return runner.run(main)

@@ -5,11 +5,10 @@ etcdctl's order of checks and its messages. A rejected source leaves no new dire
 interrupted copy is marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from kvraft.core.storage import PosixFiles
 from kvraft.errors import KvraftError
@@ -17,12 +16,8 @@ from kvraft.lib import system
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 from kvraft.server.runtime.backup import backup_directory
 from kvraft_cli.output import format_log_line, os_error_text
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvraft.lib.cli.flags import Flags
-    from kvraft_cli.context import Context
+lazy from kvraft.lib.cli.flags import Flags
+lazy from kvraft_cli.context import Context
 
 # Only the owner may access the copy, which contains all keys.
 # A member uses the same mode for its own directories.

@@ -1,7 +1,5 @@
 """`bench`: measures the throughput and latency of a cluster from this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -11,7 +9,7 @@ from argparse import ArgumentTypeError
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import compress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvraft.client import options
 from kvraft.client.client import Client
@@ -56,10 +54,8 @@ from kvraft_cli.load_generator import (
     run_watch,
 )
 from kvraft_cli.terminal import Progress
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.pool import Pool
-    from kvraft_cli.context import Context
+lazy from kvraft.lib.http.pool import Pool
+lazy from kvraft_cli.context import Context
 
 # The limit on --connections.
 # A server accepts up to 16,384 connections, and one client address has about 28,000 ports.

@@ -1,18 +1,14 @@
 """`completion`: prints a completion script for the command table and the extra commands."""
 
-from __future__ import annotations
-
 from argparse import ArgumentTypeError
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.lib.cli.completion import SHELLS, CompletedCommand, CompletedFlag, flag_of
 from kvraft.lib.cli.flags import HELP, Command, Flag
 from kvraft_cli.extra_command import Parser, Settings, add_value, build_parser
 from kvraft_cli.output import FORMATS
 from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM
-
-if TYPE_CHECKING:
-    from kvraft_cli.context import Context
+lazy from kvraft_cli.context import Context
 
 EPILOG: Final = """\
 examples:

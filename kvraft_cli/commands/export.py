@@ -3,13 +3,11 @@
 One linearizable read shows the keys at one index. The file is written atomically.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft import __version__
 from kvraft.client.client import Client
@@ -34,9 +32,7 @@ from kvraft_cli.mirror.status import omitted_data
 from kvraft_cli.mirror.store_io import RecordListing, as_permitted
 from kvraft_cli.mirror.tree import REPLACEMENT_CHAR
 from kvraft_cli.terminal import Progress
-
-if TYPE_CHECKING:
-    from kvraft_cli.context import Context
+lazy from kvraft_cli.context import Context
 
 EPILOG: Final = """\
 The file has a header line, one JSON line per key, and an end line with a count and a digest. Its

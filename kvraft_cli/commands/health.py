@@ -5,14 +5,13 @@ works on a cluster of which only one endpoint is left. Standard output and the e
 of etcdctl, so further findings are warnings on stderr.
 """
 
-from __future__ import annotations
-
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.client import options
-from kvraft.client.codec import is_healthy
+from kvraft.client.codec import MemberRecord, is_healthy
 from kvraft.lib.cli.errors import (
     BAD_ARGUMENTS,
     SERVER_ERROR,
@@ -28,16 +27,11 @@ from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
 from kvraft_cli.admin_api import AdminError, list_members, parse_document
 from kvraft_cli.commands.watch import end_on_interrupt
-from kvraft_cli.session import health_reason
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from kvraft.client.codec import MemberRecord
-    from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.http.message import Response
-    from kvraft_cli.context import Context
-    from kvraft_cli.session import Session
+from kvraft_cli.session import Session, health_reason
+lazy from kvraft.lib.cli.flags import Flags
+lazy from kvraft.lib.http.message import Response
+lazy from kvraft_cli.commands import ok_to_stop
+lazy from kvraft_cli.context import Context
 
 # The timeout for the response headers of each request. Members are checked one at a time, so a hung
 # member would otherwise block the remaining checks.
@@ -51,8 +45,6 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         if len(names) > 1 or not names[0] or arguments or flags.boolean("forever"):
             text = "--ok-to-stop needs exactly one member's name or ID, and excludes --forever\n"
             raise Failure(text, BAD_ARGUMENTS)
-        from kvraft_cli.commands import ok_to_stop  # slow to load
-
         return ok_to_stop.run(context, names[0])
     # Other arguments are ignored, as in etcdctl. Here, a success would read as permission to stop.
     if "ok-to-stop" in arguments:

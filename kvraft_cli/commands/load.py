@@ -1,18 +1,14 @@
 """`load`: writes the settings of a JSON or YAML file below a key."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft_cli.extra_command import CommandFailed, Parser, Settings, connect, parse_key
 from kvraft_cli.mirror import settings_file
 from kvraft_cli.mirror.tree import Tree
 from kvraft_cli.tree_import import DEFAULT_CONCURRENCY, TreeImport, add_import_switches
-
-if TYPE_CHECKING:
-    from kvraft_cli.context import Context
+lazy from kvraft_cli.context import Context
 
 EPILOG: Final = """\
 A file whose name ends in .json is read as JSON, and any other as YAML. The whole file is validated

@@ -4,8 +4,6 @@ The supervisor knows when the lock can expire, and stops all of the command's pr
 even if this process is killed or suspended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -13,7 +11,7 @@ import signal
 import socket
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, Unauthorized
@@ -30,6 +28,9 @@ from kvraft_cli.extra_command import (
     parse_key,
     print_line,
 )
+lazy from kvraft.client.client import Client
+lazy from kvraft.client.held_lock import MutexBase
+lazy from kvraft_cli.context import Context
 
 # `kvraftctl lock` does not run on Windows, but help and completion still import this module there.
 if not system.WINDOWS:
@@ -42,10 +43,6 @@ if not system.WINDOWS:
         exit_as,
     )
 
-if TYPE_CHECKING:
-    from kvraft.client.client import Client
-    from kvraft.client.held_lock import MutexBase
-    from kvraft_cli.context import Context
 
 # The command gets SIGTERM when only 1/6 of the lock's TTL is left, which gives it time to exit.
 TERM_TTL_DIVISOR: Final = 6

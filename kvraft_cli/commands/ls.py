@@ -4,9 +4,7 @@ A listing may have any length, so none of it is kept. Output cannot be taken bac
 is cut off after something was printed, the command fails instead of trying another endpoint.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 from kvraft.client.codec import valid_text
 from kvraft.lib.cli.errors import (
@@ -21,13 +19,9 @@ from kvraft.lib.cli.sanitize import on_one_line
 from kvraft_cli.commands.keys import query_from_flags
 from kvraft_cli.json_stream import NODES_END, NotStreamable, Reader, unescape
 from kvraft_cli.session import EmptyBody, key_path, parse_result
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.http.message import Receive, Response
-    from kvraft_cli.context import Context
+lazy from kvraft.lib.cli.flags import Flags
+lazy from kvraft.lib.http.message import Receive, Response
+lazy from kvraft_cli.context import Context
 
 
 def ls(context: Context, flags: Flags, arguments: list[str]) -> int:

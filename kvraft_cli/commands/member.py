@@ -1,20 +1,14 @@
 """`kvraftctl member`: lists, adds, updates and removes the members of a cluster."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Sequence
 
 from kvraft.client.codec import MEMBERS, MemberRecord, member_of
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft.lib.net.urls import UrlError, normalize_urls
 from kvraft.lib.quoting import quote
 from kvraft_cli.admin_api import bare_failures, join_path, list_members, parse_document, request
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from kvraft.lib.cli.flags import Flags
-    from kvraft_cli.context import Context
+lazy from kvraft.lib.cli.flags import Flags
+lazy from kvraft_cli.context import Context
 
 _DOCUMENTATION_URL = (
     "https://github.com/coreos/etcd/blob/master/Documentation/runtime-configuration.md"

@@ -6,13 +6,11 @@ commits a log entry. A member's `/readyz` then succeeds only if that member has 
 Only the given endpoints receive the password, because a member may advertise any URL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.client.codec import KEYS, MEMBERS, MemberRecord, list_of, member_of, object_of
 from kvraft.lib.cli.errors import SUCCESS, UNHEALTHY, ConfigError
@@ -20,11 +18,9 @@ from kvraft.lib.quoting import one_line
 from kvraft.lib.system import loops
 from kvraft_cli.extra_command import FETCH_ERRORS, describe_rejection, fetch, open_pool
 from kvraft_cli.stop_verdict import Report, Verdict, decide, parse_report
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.message import Response
-    from kvraft.lib.http.pool import Pool
-    from kvraft_cli.context import Context
+lazy from kvraft.lib.http.message import Response
+lazy from kvraft.lib.http.pool import Pool
+lazy from kvraft_cli.context import Context
 
 # A URL that needs longer for the member list gets no further request. That can happen twice: at a
 # given URL, and then at an advertised one.

@@ -1,12 +1,14 @@
 """`top`: shows the status of a cluster's members, refreshed periodically."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy from rich.console import Group, RenderableType
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from kvraft.client.codec import is_healthy, object_of
 from kvraft.client.errors import ClientError
@@ -36,14 +38,11 @@ from kvraft_cli.member_status import (
     with_observers,
     with_own_versions,
 )
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-    from kvraft.client.model import MemberRecord
-    from kvraft.lib.http.message import Response
-    from kvraft.lib.http.pool import Pool
-    from kvraft_cli.context import Context
+lazy from kvraft.client.model import MemberRecord
+lazy from kvraft.lib.http.message import Response
+lazy from kvraft.lib.http.pool import Pool
+lazy from kvraft_cli.context import Context
+lazy from kvraft_cli.full_screen import full_screen
 
 EPILOG: Final = """\
 top shows one row per member. It queries each member at its advertised client URL, or at a given
@@ -193,8 +192,6 @@ class _Poller:
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:
         """Show the status on the terminal until the task is cancelled."""
-        from kvraft_cli.full_screen import full_screen
-
         with full_screen(self._context, lambda *size: _render(rows, *size)) as redraw:
             while True:
                 redraw()
@@ -214,10 +211,6 @@ def _style(state: str) -> str:
 
 def _render(members: list[MemberRow], width: int, height: int) -> RenderableType:
     """Lay out the screen: the summary, the members, the observers that fit, and how to quit."""
-    from rich.console import Group
-    from rich.table import Table
-    from rich.text import Text
-
     shown = Table(box=None, pad_edge=False, padding=(0, COLUMN_GAP, 0, 0), header_style="dim")
     v3 = [Text(line, no_wrap=True) for line in format_v3_table(members)]
     rows = with_observers(members, max(0, height - _OTHER_LINES - len(members) - len(v3)))

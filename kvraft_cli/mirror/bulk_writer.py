@@ -5,12 +5,10 @@ batches, and each response is only checked for being an ordinary success. Anythi
 the client, which has the rules for retries and failover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kvraft.client.codec import KEYS
 from kvraft.client.errors import OutcomeUnknown
@@ -30,7 +28,7 @@ BULK_BATCH_SIZE: Final = 8
 # An interrupted command waits up to this long for responses, in order to count successful writes.
 BULK_DRAIN_S: Final = 2
 
-Outcome: TypeAlias = OutcomeUnknown | bool
+type Outcome = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""
 
 _SUCCESS_PREFIX: Final = b'{"action":'  # how the response to a write begins

@@ -16,8 +16,6 @@ A truncated file has no end line, and is rejected as a whole, as is a modified f
 Pure: lines in, values out.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -6,8 +6,6 @@ its own in it, and its keys are only created: never overwritten or deleted. `syn
 `import-json` share one plan, so they agree.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import posixpath
@@ -15,16 +13,14 @@ import re
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.client.errors import EtcdError, KeyNotFound, NotADirectory
 from kvraft.client.tree import is_within
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Tree, compare, is_hidden
-
-if TYPE_CHECKING:
-    from kvraft.client.client import Client
-    from kvraft.client.model import KeyNode
+lazy from kvraft.client.client import Client
+lazy from kvraft.client.model import KeyNode
 
 # Of fleet, elections, the discovery service, and locks (python-etcd's too).
 KNOWN_HIDDEN_KEYS: Final = ("/_coreos.com", "/_elections", "/_etcd", "/_locks")
@@ -147,5 +143,5 @@ async def _read_trees(client: Client, keys: Sequence[str]) -> Tree:
 async def _lookup(client: Client, key: str) -> KeyNode | None:
     try:
         return (await client.get(key, quorum=True)).node
-    except (KeyNotFound, NotADirectory):
+    except KeyNotFound, NotADirectory:
         return None

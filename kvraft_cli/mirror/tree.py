@@ -7,12 +7,10 @@ seconds a key has left, rounded up, so `expires_at` is never early and at most a
 Pure: no clock, no I/O.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from kvraft.client.model import KeyNode
 
@@ -41,7 +39,7 @@ class Entry(NamedTuple):
         return max(1, math.ceil(self.expires_at - now))
 
 
-Tree: TypeAlias = dict[str, Entry]
+type Tree = dict[str, Entry]
 
 
 class DifferenceKind(StrEnum):

@@ -1,7 +1,5 @@
 """Checks that the binaries of a tree need nothing from the host that a supported Linux lacks."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

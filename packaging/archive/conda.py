@@ -6,8 +6,6 @@
 `build.py` runs this in an environment that has py-rattler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import platform

@@ -5,8 +5,6 @@ The URL and the TLS files come from the member's flags and `ETCD_*` variables, u
 forwards the request. The script uses only the standard library, because kvraft may be broken.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

@@ -1,7 +1,5 @@
 """A short run of each row of `calls`, and the failure of a job that skips its work."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

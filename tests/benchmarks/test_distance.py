@@ -1,7 +1,5 @@
 """The delayed link and the table of the benchmark `distance`; `test_main` runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The bookkeeping of the benchmark `everyday`; `test_main` runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """The load generators and measurements of the v3 benchmarks."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from types import SimpleNamespace

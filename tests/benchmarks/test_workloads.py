@@ -1,7 +1,5 @@
 """The headline benchmark varies its requests, counts no failure, and summarizes the right rows."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 

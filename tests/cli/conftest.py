@@ -1,7 +1,5 @@
 """Servers in this process, and kvraftctl run on streams that a test can read."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import os
@@ -109,7 +107,7 @@ def interrupt() -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
-StartMember = Callable[[], Member]
+type StartMember = Callable[[], Member]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Scripted servers for kvraftctl, and the nodes of a snapshot of etcd 0.4."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """`auth setup`, `grant`, `revoke` and `remove`, against members in this process."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

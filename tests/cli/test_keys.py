@@ -1,7 +1,5 @@
 """The commands on keys: the requests they send, and how they handle the responses."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

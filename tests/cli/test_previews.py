@@ -1,7 +1,5 @@
 """A dry run changes nothing, and the real run then makes exactly the changes that it has listed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -3,8 +3,6 @@
 Recipes are tested without a server, in virtual time.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -4,8 +4,6 @@ The history and long polls behave as in the keys API; the rest is the minimum th
 Each member may lag, and each response may be truncated at any point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Stores whose local reads lag, for tests of code that needs `quorum=True`."""
 
-from __future__ import annotations
-
 from kvraft.client.model import Result
 from kvraft.client.requests import Request
 from kvraft.testing.fakekeys import FakeKeys

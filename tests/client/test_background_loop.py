@@ -1,7 +1,5 @@
 """The synchronous API inside applications: signals, gevent, forks, and interpreter shutdown."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """Claims, in virtual time; what they share with locks is tested in `test_held_lock`."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

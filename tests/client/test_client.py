@@ -1,7 +1,5 @@
 """End-to-end tests of the client, against kvraft and against a real etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The client against real member processes: failover, endpoint discovery, and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Which requests are retried when a server fails, at every point of an exchange."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -67,7 +65,7 @@ UNRESPONSIVE: dict[str, Act] = {
     "the body stops": sends(head(200, length=len(BODY)) + BODY[:20]),
 }
 
-Operation = Callable[[Client], Awaitable[Result]]
+type Operation = Callable[[Client], Awaitable[Result]]
 READS: dict[str, Operation] = {
     "get": lambda client: client.get("/a"),
     "quorum": lambda client: client.get("/a", quorum=True),

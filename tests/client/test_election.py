@@ -1,7 +1,5 @@
 """Elections in virtual time; shared behavior is tested with the locks."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The choice of the next endpoint, and its share of the time."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

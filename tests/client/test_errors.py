@@ -1,7 +1,5 @@
 """Exceptions and results can be sent to another process, as process pools do."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 
@@ -18,12 +16,12 @@ CLASSES = {
     for _, kind in inspect.getmembers(module, inspect.isclass)
     if issubclass(kind, Exception)
 }
-EXAMPLES = {"int": 7, "str": "text", "dict[str, str]": {"/a": "why"}}
+EXAMPLES = {int: 7, str: "text", dict[str, str]: {"/a": "why"}}
 
 
 @pytest.mark.parametrize("kind", CLASSES.values(), ids=CLASSES)
 def test_exceptions_can_be_pickled(kind: type[Exception]) -> None:
-    types = getattr(kind.__init__, "__annotations__", {"message": "str"})
+    types = getattr(kind.__init__, "__annotations__", {"message": str})
     error = kind(*(EXAMPLES[each] for name, each in types.items() if name != "return"))
     error.add_note("a note")
     copy = pickle.loads(pickle.dumps(error))

@@ -1,7 +1,5 @@
 """The guarantees shared by locks and claims, in virtual time, with every failure at every step."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Many calls at once, and members that hang: the real client on fake members, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from urllib.parse import parse_qs

@@ -1,7 +1,5 @@
 """Leases in virtual time, with every failure at every step."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Locks, in virtual time; `test_held_lock` has every failure at every step."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import itertools

@@ -1,7 +1,5 @@
 """`Portal`, a thread with an event loop: calls, iteration, shutdown and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Shared dictionaries: what one machine writes is what the others read."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """kvraft/client/operations.py: `rewrite`, with concurrent writers and failures."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

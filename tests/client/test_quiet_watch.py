@@ -28,6 +28,6 @@ async def test_mapping_gets_a_change_within_20_seconds(monkeypatch, quiet_s):
                 try:
                     await cluster.nodes[1].set("/flags/beta", "true")
                     break
-                except (kvraft.DidNotHappen, kvraft.OutcomeUnknown):
+                except kvraft.DidNotHappen, kvraft.OutcomeUnknown:
                     await asyncio.sleep(0.1)  # the isolated member was the leader
             assert await anext(changes) == {"beta"}

@@ -1,7 +1,5 @@
 """Cleanups finish although their task is cancelled again and again, as anyio does."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

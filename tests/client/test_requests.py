@@ -1,7 +1,5 @@
 """How requests encode keys, values and parameters."""
 
-from __future__ import annotations
-
 from functools import partial
 from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
 

@@ -1,7 +1,5 @@
 """Classifying responses, and parsing their bodies."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The recipes act on the current state, even if local reads lag."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

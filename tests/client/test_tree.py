@@ -1,7 +1,5 @@
 """kvraft/client/tree.py: a local copy of a subtree, updated from watch events."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

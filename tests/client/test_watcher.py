@@ -1,7 +1,5 @@
 """Watches lose no event and repeat none while members fail, or they yield a Resync."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable
@@ -388,7 +386,10 @@ async def test_watch_that_connects_while_its_client_closes_ends_without_an_error
             await asyncio.sleep(0)
         return await anext(watch, None)
 
-    assert await asyncio.gather(close(), *map(first_event, watches, range(3))) == [None] * 4
+    assert (
+        await asyncio.gather(close(), *map(first_event, watches, range(3), strict=True))
+        == [None] * 4
+    )
 
 
 def test_closing_the_watch_or_its_client_stops_the_iteration(run: Run) -> None:

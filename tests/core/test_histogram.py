@@ -1,7 +1,5 @@
 """Histograms as plain numbers."""
 
-from __future__ import annotations
-
 from kvraft.core.histogram import Histogram, exponential_buckets
 
 

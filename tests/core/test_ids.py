@@ -1,7 +1,5 @@
 """kvraft/core/ids.py: ids of known clusters, and their text form."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.ids import IdError, cluster_id, format_id, member_id, parse_id

@@ -1,7 +1,5 @@
 """`python -m tests.docs [--update] [PAGE ...]`: run the examples, or update their output."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Generates docs/flags.md from the flag definitions that `kvraft --help` uses."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from typing import Final

@@ -15,8 +15,6 @@ and for a whole page, before its first block: `<!-- page: not run: REASON -->`, 
 `<!-- page: own servers -->` if it starts its own servers on the ports it names.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Pages use port 2379, as readers would. A test machine may have something else th
 several pages at once, so each documented port is mapped to a free one while a page runs.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tempfile

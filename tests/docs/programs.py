@@ -4,8 +4,6 @@ A block may be a complete program, or use `await` at its top as `python -m async
 page's blocks share one event loop, as they would there.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

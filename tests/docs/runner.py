@@ -1,7 +1,5 @@
 """Runs all blocks of a page in order, and reports where the real output differs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -6,8 +6,6 @@ separate channel, so no output can be mistaken for it. Servers run on a `Termina
 behave as they do for a reader: `kvraft dev` accepts commands there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -155,7 +153,7 @@ class Shell:
             try:
                 os.killpg(self._process.pid, number)
                 self._process.wait(3)
-            except (ProcessLookupError, subprocess.TimeoutExpired):
+            except ProcessLookupError, subprocess.TimeoutExpired:
                 continue
         self._process.wait()
         for descriptor in (self._commands, self._ends):

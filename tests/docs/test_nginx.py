@@ -1,7 +1,5 @@
 """The nginx examples of confd.md and the guide, with the real nginx as their `check_cmd`."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A wrong example must not pass, and `--update` repairs a page. The manual covers the rest."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

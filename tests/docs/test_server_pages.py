@@ -1,7 +1,5 @@
 """The flag reference is current, and the troubleshooting page quotes real messages."""
 
-from __future__ import annotations
-
 import ast
 import re
 from typing import Final

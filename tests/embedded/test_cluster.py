@@ -1,7 +1,5 @@
 """In-process clusters: start and stop, failover, restarts, and membership changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

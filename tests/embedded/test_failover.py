@@ -1,7 +1,5 @@
 """A killed leader is replaced without an election timeout, in memory and over sockets."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

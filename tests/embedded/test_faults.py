@@ -4,8 +4,6 @@ The simulator and the campaigns on real processes look for consensus bugs. This 
 parts that are specific to embedded members: in-memory links and disk, and direct calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Final
@@ -47,7 +45,7 @@ class Campaign:
                 self.acknowledged[key] = result.etcd_index
             except DidNotHappen:
                 await asyncio.sleep(0.002)
-            except (ClientError, TimeoutError):
+            except ClientError, TimeoutError:
                 self.uncertain.add(key)
             await asyncio.sleep(0)
 

@@ -1,7 +1,5 @@
 """A forked child holds nothing of its parent's nodes and clients, and cannot harm them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """Operations on keys have the same results when called directly, in memory and over TCP."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -54,7 +52,7 @@ def comparable(result: Result) -> Result:
     )
 
 
-Call = Callable[[KeyOperations], Awaitable[Result]]
+type Call = Callable[[KeyOperations], Awaitable[Result]]
 
 SCRIPT: list[Call] = [
     lambda k: k.set("/a", "1"),

@@ -1,7 +1,5 @@
 """Starting and stopping leaves nothing behind: no tasks, timers, threads, descriptors, memory."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """The client on in-memory connections, and the transport of those connections."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Mistakes in the use of a node or cluster are reported, with their fix."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

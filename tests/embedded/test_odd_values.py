@@ -1,7 +1,5 @@
 """A cluster survives odd arguments of any type, and starts again from its log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

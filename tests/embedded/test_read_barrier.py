@@ -49,7 +49,7 @@ class History:
             ended = next(self._clock)
         except kvraft.DidNotHappen:
             return False
-        except (kvraft.OutcomeUnknown, TimeoutError):
+        except kvraft.OutcomeUnknown, TimeoutError:
             pass
         text = f"{node.name} writes {value}"
         self.calls.append(Call(text, began, ended, Precondition.ANYTHING, None, value))

@@ -1,7 +1,5 @@
 """Locks, elections and leases on members in this process, without HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

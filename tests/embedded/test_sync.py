@@ -1,7 +1,5 @@
 """Nodes and clusters in applications without an event loop."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

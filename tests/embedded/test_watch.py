@@ -1,7 +1,5 @@
 """Watches on a node lose no event silently, even when it fails."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The date in HTTP headers."""
 
-from __future__ import annotations
-
 from email.utils import formatdate
 
 from kvraft.lib.clock import http_date

@@ -1,7 +1,5 @@
 """The binary and JSON encodings of Protocol Buffers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Quoting, and the removal of credentials."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

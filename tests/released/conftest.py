@@ -1,7 +1,5 @@
 """Fixtures for the tests of the data of earlier releases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Uses nothing of kvraft, so that the program of an old version and the tests of today can share it.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

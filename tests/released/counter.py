@@ -1,7 +1,5 @@
 """The state machine of an embedded node, as the manual shows it."""
 
-from __future__ import annotations
-
 
 class Counter:
     """A sum of what was submitted."""

@@ -4,8 +4,6 @@ Client library and kvraftctl, of whichever version Python finds, on a server wit
 it uses is released: a change that it would need is a break for others, too.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import sys

@@ -1,7 +1,5 @@
 """Writes v3 data of every kind, and reads it back as clients of every version see it."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from functools import partial

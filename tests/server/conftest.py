@@ -1,7 +1,5 @@
 """Fixtures. Tests that kill mutants cannot use them, because they also run without pytest."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

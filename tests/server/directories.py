@@ -1,7 +1,5 @@
 """Data directories made without running a member, as a stopped one would leave them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whole members in this process: real driver, sockets and files, with a disk that can misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """`GarbageCollector` disables automatic collection, and collects young garbage itself."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

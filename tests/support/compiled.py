@@ -1,7 +1,5 @@
 """The modules that setup.py compiles. `python -m tests.support.compiled` prints their tests."""
 
-from __future__ import annotations
-
 import os
 import runpy
 from functools import cache

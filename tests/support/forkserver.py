@@ -4,8 +4,6 @@ Imports take most of a member's startup time, and the tests start hundreds of me
 server has no threads and only forks; each child calls the server's `main`, as the command does.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import json

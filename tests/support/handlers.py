@@ -5,8 +5,6 @@ the plain build with line coverage. That does not show whether a `suppress` has 
 the module is also a pytest plugin that records it.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import shutil

@@ -4,8 +4,6 @@ A killed run cannot stop its servers. A small watchdog process therefore waits f
 then stops each process that has the run's mark in its environment, and that process's descendants.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

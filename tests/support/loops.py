@@ -1,7 +1,5 @@
 """The event loops that tests run on, asyncio's and uvloop's, and how tests wait on them."""
 
-from __future__ import annotations
-
 import asyncio
 import linecache
 import time

@@ -8,8 +8,6 @@ replaces the code of one function in memory, so no source file changes.
 a reason, as a comment, and the names of the mutants that the reason excuses.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import copy
@@ -46,8 +44,8 @@ SPARE_CPU_S: Final = 1.0
 DEADLOCK_S: Final = 10  # far longer than any quick test takes
 KILLED: Final = (1, -signal.SIGPROF, -signal.SIGALRM)  # exit codes of a mutant's process
 
-Position = tuple[int, int]  # line and column
-Edit = tuple[Position, Position, str, str]  # start, end, the new text, and a description
+type Position = tuple[int, int]  # line and column
+type Edit = tuple[Position, Position, str, str]  # start, end, the new text, and a description
 
 
 class Mutant(NamedTuple):
@@ -147,7 +145,7 @@ def call_directly(item: Any) -> bool:
     on_interrupt = signal.getsignal(signal.SIGINT)
     try:
         return item.obj(**item.callspec.params if hasattr(item, "callspec") else {}) is None
-    except (Exception, pytest.fail.Exception, pytest.skip.Exception):
+    except Exception, pytest.fail.Exception, pytest.skip.Exception:
         return False
     finally:
         # Without its fixtures, a test of kvraftctl leaves a handler that exits with code 0.
@@ -269,8 +267,7 @@ class Session:
                 pid, status = os.wait()
                 yield running.pop(pid), os.waitstatus_to_exitcode(status) in KILLED
             if mutant is not None:
-                source = f"from __future__ import annotations\n{mutant.source}"
-                code = code_named(compile(source, file, "exec"), mutant.function)
+                code = code_named(compile(mutant.source, file, "exec"), mutant.function)
                 targets = [f for f in functions if f.__code__.co_qualname == mutant.function]
                 tests = set().union(*(self.tests[file, line] for line in mutant.lines))
                 running[os.fork() or self.run_in_fork(targets, code, tests)] = mutant

@@ -11,8 +11,6 @@ cannot change or reach anything outside.
 The name server runs inside the namespace.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Checks of HTML pages: correct nesting, no external resources, no inline event handlers."""
 
-from __future__ import annotations
-
 from html.parser import HTMLParser
 from typing import Final
 

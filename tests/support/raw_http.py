@@ -3,8 +3,6 @@
 `scripted.py` is the counterpart for tests of clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -160,7 +158,7 @@ class Connection:
             await self.writer.wait_closed()
 
 
-Connect = Callable[..., Awaitable[Connection]]
+type Connect = Callable[..., Awaitable[Connection]]
 
 
 @contextlib.asynccontextmanager

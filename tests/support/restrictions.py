@@ -4,8 +4,6 @@ The command gets a private mount namespace, so the mounts of this host do not ch
 network, and keeps the process id that its caller sees.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

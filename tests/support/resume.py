@@ -4,8 +4,6 @@ Unlike `--lf`, it still collects every module, because Hypothesis draws examples
 constants. Each pass is recorded at once, so the record survives a killed run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from pathlib import Path
 from typing import Any
@@ -47,7 +45,7 @@ class PassedTests:
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(
         self, config: pytest.Config, items: list[pytest.Item]
-    ) -> Generator[None, None, None]:
+    ) -> Generator[None]:
         yield  # conftest.py selects and sorts the tests
         config.hook.pytest_deselected(items=[one for one in items if one.nodeid in self._earlier])
         items[:] = [one for one in items if one.nodeid not in self._earlier]

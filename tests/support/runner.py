@@ -6,8 +6,6 @@ build/NAME, beside the part's log, so that an interrupted run can resume. A part
 PASSED_TESTS to pytest (`resume.py`) then also omits the tests that have passed.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json
@@ -89,7 +87,7 @@ def earlier_run(options: argparse.Namespace, file: Path) -> tuple[dict[str, Resu
         saved = json.loads(file.read_text())
         results = {part: Result(*row) for part, row in saved["results"].items()}
         versions = set(saved["versions"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return {}, set()
     if options.resume:
         return {part: row for part, row in results.items() if row.outcome == PASSED}, versions

@@ -4,8 +4,6 @@
 bytes, so that a test can break a connection at any point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -32,8 +30,8 @@ class Seen(NamedTuple):
         return f"{self.method} {self.target}"
 
 
-Act = Callable[[Seen, asyncio.StreamWriter], Awaitable[None]]
-Responder = Callable[[Seen], bytes | None]
+type Act = Callable[[Seen, asyncio.StreamWriter], Awaitable[None]]
+type Responder = Callable[[Seen], bytes | None]
 """Returns the bytes to send, which may be empty, or None to close the connection."""
 
 
@@ -185,7 +183,7 @@ class Scripted:
                 body = await reader.readexactly(int(headers.get("content-length", 0)))
                 await self.take(Seen(method, target, headers, body), writer)
                 await writer.drain()
-        except (Close, OSError, EOFError, asyncio.CancelledError):
+        except Close, OSError, EOFError, asyncio.CancelledError:
             pass
         except Exception as error:
             self._failure = error  # for example, a failed assertion in the action

@@ -8,8 +8,6 @@ The random tests and the simulators of clusters spend half of their time on the 
 soak and the fault matrix always run compiled members.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import re

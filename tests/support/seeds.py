@@ -4,8 +4,6 @@ A test is random if it uses Hypothesis or the `seed` fixture. Seeds are fixed un
 SEED names another. A random test that fails prints the command that reproduces the failure.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shlex
@@ -77,7 +75,7 @@ def pytest_report_header(config: pytest.Config) -> str:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     yield  # conftest.py selects and sorts the tests
     if config.getoption("--search"):
         random.Random(seed_of(config)).shuffle(items)

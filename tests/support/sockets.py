@@ -1,7 +1,5 @@
 """Sockets for tests of listeners, connection timeouts and leaked descriptors."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Syntax trees of our own files."""
 
-from __future__ import annotations
-
 import ast
 import gc
 

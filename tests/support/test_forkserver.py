@@ -1,7 +1,5 @@
 """A forked member fails with the same status and output as the real command."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

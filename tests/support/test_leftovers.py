@@ -1,7 +1,5 @@
 """A run that is killed leaves nothing running."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

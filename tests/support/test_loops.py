@@ -1,7 +1,5 @@
 """The loop's debug mode still finds errors, although it records no stacks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

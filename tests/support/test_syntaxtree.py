@@ -1,7 +1,5 @@
 """Parsing while garbage is collected."""
 
-from __future__ import annotations
-
 import ast
 import gc
 

@@ -3,8 +3,6 @@
 A test is quick unless a marker or its directory says otherwise. See CONTRIBUTING.md.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from functools import cache

@@ -6,8 +6,6 @@ selects the tests that compare their lists. Other indirect effects of a change a
 `make test` and `make ci`.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Collection
 from pathlib import Path

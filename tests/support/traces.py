@@ -4,8 +4,6 @@
 `python -m tests.support.traces compare`, which runs the same seeds on the plain build.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ enter, such as /root. In a private mount namespace, an empty directory then cove
 checkout and Python mounted inside. No permission changes, and no other process sees these mounts.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

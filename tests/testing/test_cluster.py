@@ -1,7 +1,5 @@
 """A cluster in a background thread: blocking and awaitable calls, third-party clients, cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import gc

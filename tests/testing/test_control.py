@@ -1,7 +1,5 @@
 """Fault injection with `AsyncCluster`, on the test's own event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

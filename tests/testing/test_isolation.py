@@ -1,7 +1,5 @@
 """Test servers are unaffected by patches, frozen clocks and forks, and never outlive their user."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import gc

@@ -1,7 +1,5 @@
 """`check_state_machine` finds the mistakes that would make members differ, and no others."""
 
-from __future__ import annotations
-
 import array
 import copy
 import gzip

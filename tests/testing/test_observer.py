@@ -1,7 +1,5 @@
 """Observers of an `AsyncCluster` under faults: what they serve, and when."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

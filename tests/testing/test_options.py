@@ -1,7 +1,5 @@
 """`reset`, the options for auth, TLS and a quota, and the errors for using the wrong API."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

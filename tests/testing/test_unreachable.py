@@ -1,7 +1,5 @@
 """Auth is enabled while a member is unreachable; its stale state must not admit anonymous users."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -14,7 +12,7 @@ from kvraft.testing.control import AsyncCluster
 
 pytestmark = pytest.mark.asyncio
 
-Step = Callable[[AsyncCluster, str], Awaitable[object]]
+type Step = Callable[[AsyncCluster, str], Awaitable[object]]
 
 ANONYMOUS_REQUESTS: dict[str, tuple[str, str, dict[str, Any]]] = {
     "creates a root user": (

@@ -1,7 +1,5 @@
 """The v3 API of embedded members and test clusters: leases in virtual time, and faults."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from pathlib import Path

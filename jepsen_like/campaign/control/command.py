@@ -1,7 +1,5 @@
 """`python -m jepsen_like control`: what the harness finds on a real etcd, and on kvraft."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The defects of etcd that the v3 workload finds. Each is tolerated only where it occurs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

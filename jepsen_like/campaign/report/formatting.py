@@ -1,7 +1,5 @@
 """Formats numbers and verdicts for the HTML and text reports."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final

@@ -4,8 +4,6 @@ Summary, failures, a table of all stages, the fault matrix, then each stage with
 verdicts and the command that repeats it. All text from a stage is escaped.
 """
 
-from __future__ import annotations
-
 import html
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path

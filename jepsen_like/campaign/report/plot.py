@@ -4,8 +4,6 @@ No plotting library is used: inline curves take the colors of the page's theme, 
 tooltips, and a stage costs a third of the bytes. Slices are merged into at most `COLUMNS`.
 """
 
-from __future__ import annotations
-
 import html
 import math
 from collections.abc import Callable, Iterator, Sequence
@@ -29,7 +27,7 @@ CHAR_PX: Final = 6.2  # approximate character width of the small font
 SLICE_S: Final = 0.1
 LOWEST_MS: Final = 0.1
 
-Across = Callable[[float], float]
+type Across = Callable[[float], float]
 
 
 def stage_plot(stage: Stage) -> str:

@@ -3,8 +3,6 @@
 Times are seconds since the stage began, unless noted otherwise.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A campaign as plain text: a table, then what went wrong and how to repeat it."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Sequence

@@ -6,15 +6,10 @@ an action's name to the function that executes it. Its keyword arguments are the
 named as in scenario files; `chance` seeds any randomness during the execution.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from jepsen_like.sim.faults import disks, network, observers, processes, wipes
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.faults.chooser import FaultChooser
+lazy from jepsen_like.sim.faults.chooser import FaultChooser
 
 DRAWS: dict[str, Callable[[FaultChooser], None]] = (
     processes.DRAWS | wipes.DRAWS | network.DRAWS | disks.DRAWS | observers.DRAWS

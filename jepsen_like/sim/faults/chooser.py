@@ -1,18 +1,13 @@
 """`FaultChooser`: picks random targets for a fault, and executes or schedules its actions."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import random
 
 from jepsen_like.base import MILLISECOND_NS
-
-if TYPE_CHECKING:
-    import random
-    from collections.abc import Callable
-
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.member import Member
 
 DOWN_MS = (1, 20, 100, 500, 2000)  # restart delays of the supervisor
 CHANCES = 1 << 32

@@ -1,20 +1,15 @@
 """Network faults: cut, slow, clogged or lossy links, blocked clients, and foreign peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim.recovery import CLUSTER_ID
 from kvraft.core.raft.message import Vote
 from kvraft.server.transport.handshake import Hello, rejection_of
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import FaultChooser
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.faults.chooser import FaultChooser
+lazy from jepsen_like.sim.member import Member
 
 # --- actions -------------------------------------------------------------------------------
 

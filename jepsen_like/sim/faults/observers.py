@@ -1,15 +1,10 @@
 """Observers are killed, paused, slow, cut off from their sources, or follow a stale one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from jepsen_like.sim.faults import network
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import FaultChooser
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.faults.chooser import FaultChooser
 
 # --- actions -------------------------------------------------------------------------------
 

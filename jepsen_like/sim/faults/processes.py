@@ -3,11 +3,8 @@
 Kills and power cuts can happen at any step or disk call, also during recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.ttls import MAX_DRIFT_PPM
@@ -15,11 +12,9 @@ from jepsen_like.sim.config import ELECTION, TRANSFER
 from jepsen_like.sim.disk import MODES
 from kvraft.core.raft import election
 from kvraft.core.raft.core import Role
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import FaultChooser
-    from jepsen_like.sim.member import Member
+lazy from jepsen_like.sim.cluster import Cluster
+lazy from jepsen_like.sim.faults.chooser import FaultChooser
+lazy from jepsen_like.sim.member import Member
 
 HOUR_S = 3600
 

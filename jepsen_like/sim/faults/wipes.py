@@ -3,19 +3,14 @@
 They combine the actions of the other modules. Only the mix of `config.with_wipes` has them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim.disk import MODES
 from jepsen_like.sim.faults.disks import may_lose_data
 from jepsen_like.sim.recovery import may_start_alone
 from kvraft.core.raft.emptied import is_blank
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.faults.chooser import FaultChooser
+lazy from jepsen_like.sim.faults.chooser import FaultChooser
 
 
 def _draw_wipe_in_outage(chooser: FaultChooser) -> None:

@@ -6,8 +6,6 @@ Meanwhile clients with no, a wrong and the right password use every server. Othe
 watches while auth is enabled, and while their access is withdrawn.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from base64 import b64encode

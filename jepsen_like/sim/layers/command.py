@@ -1,7 +1,5 @@
 """`python -m jepsen_like sim-layers`: run many seeds of the layers, or repeat one."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging
@@ -30,7 +28,7 @@ from jepsen_like.sim.layers import auth, confd, empty_start, flannel, fleet, job
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing import virtual
 
-Execute = Callable[[LayerRun], Coroutine[Any, Any, list[str]]]
+type Execute = Callable[[LayerRun], Coroutine[Any, Any, list[str]]]
 """Runs a layer and returns its requests to the store. Raises Violation."""
 
 LAYERS: Final[dict[str, Execute]] = {

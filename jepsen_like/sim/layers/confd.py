@@ -11,8 +11,6 @@ started is repeated at most three times, each after its delay, and never by a la
 The updater is blocking code, so virtual time advances whenever it calls into the simulation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -6,8 +6,6 @@ either the *founder*, whose settings list only itself, or a member of a static c
 acknowledged a write together with the member that starts last.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ They are fleet's backend and hosts, a store that can stall or lose data, a link 
 kernel.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math

@@ -11,8 +11,6 @@ of them was unreachable.
 The names of the scenario and fault functions are part of a run's log and fingerprint.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Set
@@ -530,7 +528,7 @@ async def restarts(sim: FleetSim) -> None:
         await absence
         host.start()
         await asyncio.sleep(SETTLE_S)
-        found, expected = map(_outcome, (host, control), starts)
+        found, expected = map(_outcome, (host, control), starts, strict=True)
         if found != expected:
             raise Violation(f"the restart left {found - expected} instead of {expected - found}")
     sim.run.is_empty = not any(starts)

@@ -1,7 +1,5 @@
 """Runs whole servers in virtual time: replaces their sockets, threads, clocks and randomness."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -5,8 +5,6 @@ store loses requests, stalls or is unreachable. `check/jobs.py` has the rules. I
 workers hold one job, and the queue drains after the faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Final

@@ -9,8 +9,6 @@ In some runs, the store then loses data. Two holders may now overlap, but only u
 refresh of one of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import combinations
 from typing import Final

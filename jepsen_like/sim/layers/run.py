@@ -1,7 +1,5 @@
 """What the runs of all layers share: random numbers, a log of what happened, and a deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

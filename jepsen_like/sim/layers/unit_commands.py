@@ -6,8 +6,6 @@ command has changed, but it can recreate a destroyed unit. Otherwise an acknowle
 in effect until the next one. Concurrent commands may take effect in any order.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import permutations
@@ -46,7 +44,7 @@ class UnitState(NamedTuple):
         }
 
 
-Outcomes = Callable[[UnitState | None], set[UnitState | None]]
+type Outcomes = Callable[[UnitState | None], set[UnitState | None]]
 """Maps a unit's state to the states that a command may have left it in."""
 
 

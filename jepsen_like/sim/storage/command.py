@@ -1,7 +1,5 @@
 """`python -m jepsen_like fuzz`: every corruption and every power cut on a small log."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

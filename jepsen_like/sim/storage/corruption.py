@@ -6,8 +6,6 @@ and the log after it remain. A missing or zeroed end of the log cannot be told a
 that never arrived; recovery must then find the state after an earlier record.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -5,17 +5,12 @@ since then, with zeros where there was none. Of the unsynced name changes any su
 order.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 from jepsen_like.sim.disk import BLOCK, Disk, Inode, PowerCut
-
-T = TypeVar("T")
 
 
 class RecordingInode(Inode):
@@ -124,7 +119,7 @@ class _Pieces:
         return b"".join([variants[next(taken)] for variants in self._blocks])[:length]
 
 
-def _options(versions: Sequence[T]) -> list[T]:
+def _options[T](versions: Sequence[T]) -> list[T]:
     """Without repetition, the oldest first and the newest last."""
     first, last = versions[0], versions[-1]
     between = [version for version in dict.fromkeys(versions) if version not in (first, last)]

@@ -8,8 +8,6 @@ and right after the restart of a process that was killed at any call. What that 
 must survive, since the member may have acted on it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -3,8 +3,6 @@
 After a power cut during a step, the storage must hold the state from before or after that step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
 from functools import partial
@@ -199,7 +197,7 @@ class Restart(NamedTuple):
         storage.close()
 
 
-Step = Save | Commit | Snapshot | Receive | Decline | Purge | Restart
+type Step = Save | Commit | Snapshot | Receive | Decline | Purge | Restart
 
 # --- running them -----------------------------------------------------------------------
 

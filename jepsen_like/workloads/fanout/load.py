@@ -5,8 +5,6 @@ sees all changes, and most the innermost. So a change reaches some hundreds of w
 them, depending on its depth; the more it reaches, the rarer it is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -6,8 +6,6 @@ large as the records. Missing and unreadable records are left out.
 Invariants: a document is never in memory as a whole; each role is parsed at most once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ Records are immutable, so a copy of a table is a snapshot. The store holds only 
 and tokens. Invariant: while auth is enabled, the user `root` exists and has the role `root`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A command is authorized when it is applied, from replicated state alone, so ever
 same decision. A read is authorized by the member that serves it.
 """
 
-from __future__ import annotations
-
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.auth import ROOT, AuthStore
 from kvraft.core.mvcc.errors import RpcError

@@ -1,7 +1,5 @@
 """The errors of the v3 API: a gRPC status code and a message, which clients match exactly."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvraft.errors import KvraftError

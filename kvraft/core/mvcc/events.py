@@ -6,8 +6,6 @@ hand one read to many watchers.
 Invariant: events are in the order of their writing, and a batch never holds part of a revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

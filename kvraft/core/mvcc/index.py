@@ -30,8 +30,6 @@ Invariants: the keys of a page are sorted, and lie between its bound and the nex
 key ascend by `mod_revision`. Only the first page may be empty.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from operator import itemgetter, lt
@@ -47,7 +45,7 @@ _FIRST: Final = itemgetter(0)
 # Code compiled by mypyc looks up the built-in `chr` on each call. This alias avoids the lookup.
 _chr: Final = chr
 
-Versions = KeyValue | list[KeyValue]
+type Versions = KeyValue | list[KeyValue]
 """The retained records of a key, oldest first. Most keys have only one, and need no list."""
 
 
@@ -281,7 +279,7 @@ class KeyIndex:
         keys = [record.key for record in records]
         last_keys = self._pages[-1].keys
         greatest = last_keys[-1] if last_keys else self._bounds[-1]
-        if not all(map(lt, [greatest, *keys], keys)):
+        if not all(map(lt, [greatest, *keys], keys, strict=False)):
             return False
         modified = max(map(MOD_REVISION, records))
         fingerprints = "".join([_fingerprint(key) for key in keys])

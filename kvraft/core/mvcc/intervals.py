@@ -11,11 +11,9 @@ The key /b/7 is looked up once for each length of a prefix, as `/b/` and as `/`.
 two intervals as candidates, and only the last one contains it.
 """
 
-from __future__ import annotations
-
 from kvraft.core.mvcc.index import prefix_end
 
-Interval = tuple[bytes, bytes | None]
+type Interval = tuple[bytes, bytes | None]
 """The first key, and the exclusive end; None if there is no end."""
 
 

@@ -15,8 +15,6 @@ on a lease depends on those, the lease becomes *unknown*, and its renewals get n
 Invariant: a forecast has the TTL that `MvccStore.apply` returns for the same command.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.core.mvcc import messages

@@ -4,8 +4,6 @@
 protocol and of the log's format. This module is never compiled, since that would drop annotations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Final, NamedTuple, overload
 

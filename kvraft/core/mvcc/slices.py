@@ -12,12 +12,10 @@ Other steps call this with `yield from`. The server runs it with `Backend.run`, 
 on the event loop; a tool runs it with `finish`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 
@@ -31,8 +29,7 @@ BATCH: int = 128
 # A typical Txn of 128 compares and 256 puts has fewer than 2,500.
 LONG_TXN_FIELDS: Final = 4000
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """Work in slices that returns a T. A caller that abandons it must close it."""
 
 
@@ -51,7 +48,7 @@ class Meter:
         return True
 
 
-def collect(steps: Steps[T], results: list[T]) -> Steps[None]:
+def collect[T](steps: Steps[T], results: list[T]) -> Steps[None]:
     """Append the result to a list: compiled code is slow to catch a StopIteration."""
     results.append((yield from steps))
 
@@ -63,7 +60,7 @@ def advance(steps: Steps[None]) -> bool:
     return True
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Run all slices at once."""
     results: list[T] = []
     for _ in collect(steps, results):
@@ -71,7 +68,7 @@ def finish(steps: Steps[T]) -> T:
     return results[0]
 
 
-def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> Steps[list[T]]:
+def sort[T](items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> Steps[list[T]]:
     """Return the first `count` items in stable order. May empty `items`."""
     if len(items) <= SLICE_US:
         return sorted(items, key=key, reverse=reverse)[:count]

@@ -24,11 +24,9 @@ So each key's versions are in order, and a restore only appends them.
 log alone, not on how far compacted records have been freed, or on writes while they are read.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from zlib import crc32
 
 from msgpack import packb
@@ -58,7 +56,7 @@ TOKENS: Final = 7
 
 _RECORD_FIELDS: Final = len(KeyValue._fields)
 
-Section: TypeAlias = list[object]
+type Section = list[object]
 """A kind, followed by its fields as the module's docstring lists them."""
 
 

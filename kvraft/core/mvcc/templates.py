@@ -4,8 +4,6 @@ Invariant: the bytes are those of `lib.protobuf` and `lib.protobuf_json`. What d
 template, such as a tombstone or a negative lease ID, is left to them.
 """
 
-from __future__ import annotations
-
 from binascii import b2a_base64
 from collections.abc import Sequence
 from typing import Final

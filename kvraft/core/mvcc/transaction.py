@@ -5,8 +5,6 @@ transaction get the same revision, and become visible when its owner commits tha
 changes never depend on whether a response is built, or on its size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final

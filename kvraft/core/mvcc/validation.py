@@ -3,8 +3,6 @@
 The checks need no store. `transaction` has those that do, and relies on these.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

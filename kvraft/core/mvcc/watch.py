@@ -19,8 +19,6 @@ unless it is a fragment; a watcher has been given all its events up to the revis
 its events or progress, since some clients resume after that.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -16,15 +16,13 @@ Invariants, which `invariants.py` checks: `position <= log.last` for a member's 
 entries are committed, and there are none while a read is wanted or running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 
 from kvraft.core.raft.entry import Entry
 from kvraft.core.raft.log import RaftLog
 
-LogReader = Callable[[int], Callable[[], list[Entry]]]
+type LogReader = Callable[[int], Callable[[], list[Entry]]]
 """Reads evicted entries back from the disk; see `Storage.log_reader`."""
 
 

@@ -10,8 +10,6 @@ voter can be removed only if that leaves no learners without a leader.
 Thesis: 4.1 (single-server changes), 4.2.1 (learners first).
 """
 
-from __future__ import annotations
-
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Membership
 from kvraft.core.raft.errors import Refused
 

@@ -13,8 +13,6 @@ get them from a successor. So a hang is judged against the *presumed index*, whi
 follower as level with the best one. Slowness is not: serving that follower may be its cause.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

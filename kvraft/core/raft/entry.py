@@ -9,8 +9,6 @@ tuples of a membership are sorted and disjoint.
 Paper: figure 2 (state), section 7 (snapshots). Thesis: 4.1 (single-server changes).
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A rejection is definite: the caller may report to its client that the request did not happen.
 """
 
-from __future__ import annotations
-
 
 class ProposalRefused(Exception):
     """Base of all reasons; nothing was appended."""

@@ -7,19 +7,14 @@ run after every simulated step; nothing here changes a core.
 Paper: figure 3 (the five properties).
 """
 
-from __future__ import annotations
-
+from collections.abc import Container, Sequence
 from itertools import combinations
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.raft import emptied
 from kvraft.core.raft.ready import Role
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Sequence
-
-    from kvraft.core.raft.backlog import Backlog
-    from kvraft.core.raft.core import RaftCore
+lazy from kvraft.core.raft.backlog import Backlog
+lazy from kvraft.core.raft.core import RaftCore
 
 WINDOW: Final = 64
 

@@ -1,7 +1,5 @@
 """Limits of the Raft core, each with the reason for its value."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # --- consensus ---------------------------------------------------------------------------

@@ -19,8 +19,6 @@ Invariants:
 Paper: 5.3 (log matching), section 7 (compaction).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from itertools import accumulate, repeat

@@ -14,10 +14,8 @@ follow each other and `prev_index` without a gap and with non-decreasing terms.
 Paper: figure 2. Thesis: 9.6 (pre-vote), 6.4 (reads), 3.10 (leadership transfer).
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.core.raft.entry import MAX_ID, Entry, Membership, SnapshotMeta
 
@@ -186,7 +184,7 @@ class TimeoutNow(NamedTuple):
     term: int
 
 
-Message: TypeAlias = (
+type Message = (
     PreVote
     | PreVoteReply
     | Vote

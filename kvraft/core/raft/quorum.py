@@ -6,8 +6,6 @@ set and a majority of the same set with one voter more or less.
 Paper: 5.2 (elections), 5.3 (commit). Thesis: figure 4.3.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import TYPE_CHECKING
 

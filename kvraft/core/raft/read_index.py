@@ -14,8 +14,6 @@ restart must not match a request of the restarted member.
 Thesis: 6.4 (steps 1-5), 6.4 last paragraph (followers).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

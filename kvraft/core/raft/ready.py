@@ -7,8 +7,6 @@ committed in the cluster, in order, each entry once.
 Thesis: 10.2.1 (writing to the leader's disk in parallel).
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Data only: `election` and `replication` change it, and `invariants` checks what the comments state.
 """
 
-from __future__ import annotations
-
 from kvraft.core.raft.progress import Progress
 from kvraft.core.raft.read_index import LeaderReads
 

@@ -12,8 +12,6 @@ first entry counts as outdated.
 Invariant: no entry follows an auth change that its authorization did not take into account.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.auth.model import RECORDS

@@ -10,8 +10,6 @@ missing record means 0, so members with right clocks write nothing. It is delete
 Invariant: no offset changes when a key expires in a running cluster.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.replica import membership

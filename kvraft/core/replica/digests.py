@@ -11,14 +11,11 @@ provides one.
 No I/O: `server/runtime/corruption.py` computes the digests and runs the checks.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
-if TYPE_CHECKING:
-    from kvraft.core.store.store import Store
+lazy from kvraft.core.store.store import Store
 
 STORE_DIGEST_BYTES: Final = 32  # SHA-256
 
@@ -52,7 +49,7 @@ class CheckVerdict(NamedTuple):
 
 
 CHECK_FRAMES = (CheckReport, CheckVerdict)
-CheckFrame = CheckReport | CheckVerdict
+type CheckFrame = CheckReport | CheckVerdict
 
 
 class DigestComparison(NamedTuple):

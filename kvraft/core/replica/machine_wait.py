@@ -5,8 +5,6 @@ Nothing has failed, so that time does not count against the timeouts of requests
 while no leader is known, because then requests may never complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ Small values shared by the replica and the API. Invariant: a callback is called 
 an authorizer has responded instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -80,10 +78,10 @@ class MemberChangeError(NamedTuple):
     text: str = ""
 
 
-ChangeOutcome = MemberInfo | MemberChangeError | Unavailable | None
+type ChangeOutcome = MemberInfo | MemberChangeError | Unavailable | None
 """The changed member, None for a removed one, or the reason why the change failed."""
 
-ChangeDone = Callable[[ChangeOutcome], None]
+type ChangeDone = Callable[[ChangeOutcome], None]
 
 
 class Authorizer(Protocol):

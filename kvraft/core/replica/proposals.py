@@ -5,8 +5,6 @@ completed when its entry is applied here. It returns to the queue only when it i
 entry for it exists. Every proposal is completed exactly once, or by its authorizer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
@@ -57,9 +55,9 @@ class BatchDelay:
         return self.holding
 
 
-Outcome = Event | StoreError | Applied | Unavailable
-Done = Callable[[Event | StoreError | Unavailable], None]
-CommandDone = Callable[[Applied | Unavailable], None]
+type Outcome = Event | StoreError | Applied | Unavailable
+type Done = Callable[[Event | StoreError | Unavailable], None]
+type CommandDone = Callable[[Applied | Unavailable], None]
 
 DURATION_BOUNDS_S: Final = exponential_buckets(0.001, 14)
 

@@ -8,8 +8,6 @@ never causes a rejection: it holds deleted values, so deletes could not end that
 leader pushes old events out of it, with ordinary writes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.core.store.errors import ErrorKind, StoreError

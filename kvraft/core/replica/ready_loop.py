@@ -18,8 +18,6 @@ Invariants:
   - Old log segments and snapshots are kept until what replaces them is durable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -37,9 +35,9 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.core.storage.datadir import SnapshotWriter
 
-DiskJob = Callable[[], Any]
-JobDone = Callable[[Any, BaseException | None], None]
-SnapshotError = DiskFull | MachineNotSaved
+type DiskJob = Callable[[], Any]
+type JobDone = Callable[[Any, BaseException | None], None]
+type SnapshotError = DiskFull | MachineNotSaved
 """Why a snapshot failed. The whole log is kept, and the snapshot is retried later."""
 
 MAX_READY_PER_ITERATION: Final = 8

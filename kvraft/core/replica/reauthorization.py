@@ -5,8 +5,6 @@ applied that index, the write's authorizer checks it again, and either resubmits
 with an error. A resubmitted write keeps its request id and its deadline.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, Protocol

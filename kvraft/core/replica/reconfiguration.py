@@ -7,8 +7,6 @@ Invariant: a committed change is validated again when it is applied, so all memb
 changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@
 Invariant: at most one local snapshot is being written, and its frozen view is closed when it ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 

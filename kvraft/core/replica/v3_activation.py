@@ -10,8 +10,6 @@ so each member also publishes whether it considers the cluster new. One that has
 flag finds that in its own log, and never claims it again.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.raft.core import RaftCore

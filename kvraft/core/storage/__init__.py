@@ -7,8 +7,6 @@ portable file format, and `etcd_snapshot` the same in etcd's format. `advice` ha
 instructions in errors. All I/O goes through an injected `Files`; `memory` is one without a disk.
 """
 
-from __future__ import annotations
-
 from kvraft.core.storage.datadir import Recovered, SnapshotWriter, Storage
 from kvraft.core.storage.wal import Identity
 from kvraft.lib.files import Files, PosixFiles

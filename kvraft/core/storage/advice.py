@@ -5,8 +5,6 @@ corruption do not know the data directory: `DATA_DIR` is a placeholder for it un
 the package.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.errors import Corrupt, ForeignData

@@ -15,8 +15,6 @@ with the same state agree.
 `store/snapshot.py` defines the chunks.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -29,14 +29,12 @@ Invariants:
     copy of the last segment, which has the same bytes, may precede the reading of the snapshot.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from threading import Lock
-from typing import Final, NamedTuple, ParamSpec
+from typing import Final, NamedTuple
 
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import advice, recover, snapshots, wal
@@ -99,7 +97,7 @@ _MAX_STARTS_BYTES: Final = 32
 _OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, BROKEN_SUFFIX, _LOCK_NAME, _STARTS_NAME)
 
 
-Locks = tuple[dict[str, int], list[str]]
+type Locks = tuple[dict[str, int], list[str]]
 """The paths and handles that a running member holds, and warnings about them."""
 
 
@@ -120,9 +118,6 @@ class Recovered(NamedTuple):
     def evicted(self) -> recover.Evicted | None:
         """The entries that `Storage.open` has left on the disk, if it was asked to."""
         return self.entries.evicted if isinstance(self.entries, recover.LogTail) else None
-
-
-_P = ParamSpec("_P")
 
 
 class Paths(NamedTuple):
@@ -359,11 +354,11 @@ class Storage:
         """
         self._write_log(self._wal.save, hard_state, entries, sync)
 
-    def _write_log(self, write: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> None:
+    def _write_log[**P](self, write: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         with self._mutex:
             try:
                 write(*args, **kwargs)
-            except (StorageError, ValueError):
+            except StorageError, ValueError:
                 raise
             except BaseException as error:
                 # After an interrupt, the writer's position may not match its file. Another write,

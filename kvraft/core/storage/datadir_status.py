@@ -7,8 +7,6 @@ The member may be running. Its files only grow, appear complete, or are purged. 
 one finds all on the next attempt, so callers retry before they report corruption.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections import deque
 from collections.abc import Callable, Iterator

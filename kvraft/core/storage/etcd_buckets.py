@@ -3,8 +3,6 @@
 Integers in keys and in plain values are big-endian.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple

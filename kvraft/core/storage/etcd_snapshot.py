@@ -14,12 +14,10 @@ deadlines of leases, the tokens, and the order of users and roles.
 etcd never removes that bucket, so it is outdated in any database that etcd has written to.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush, heapreplace
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from kvraft.core.mvcc import snapshot as sections
 from kvraft.core.mvcc.auth import Role, User
@@ -50,8 +48,6 @@ _FORMAT_KEY: Final = b"format"
 _INFO_KEY: Final = b"info"
 _OMITTED_KEY: Final = b"omitted"
 _MEMBERSHIP_BUCKETS: Final = (etcd.MEMBERS, etcd.REMOVED_MEMBERS, etcd.CLUSTER)  # left empty
-
-T = TypeVar("T")
 
 
 # --- writing ---------------------------------------------------------------------------------
@@ -212,7 +208,7 @@ class _V3Buckets:
         yield etcd.AUTH_REVISION, UINT64.pack(self._auth_revision)
 
 
-def _merge(runs: list[list[T]], key: Callable[[T], int | bytes]) -> Iterator[T | None]:
+def _merge[T](runs: list[list[T]], key: Callable[[T], int | bytes]) -> Iterator[T | None]:
     """Merge sorted runs stably. None is a pause: `heapq.merge` would visit all runs at once."""
     # Each item of the heap is a row's key, the number of its run, and its position in that run.
     heap: list[tuple[int | bytes, int, int]] = []
@@ -229,7 +225,7 @@ def _merge(runs: list[list[T]], key: Callable[[T], int | bytes]) -> Iterator[T |
             heappop(heap)
 
 
-def _table_items(
+def _table_items[T](
     runs: list[list[T]], key: Callable[[T], bytes], value: Callable[[T], bytes]
 ) -> Items:
     return (None if row is None else (key(row), value(row)) for row in _merge(runs, key))

@@ -7,8 +7,6 @@ starts again on the same `MemoryFiles`.
 Invariant: a handle refers to its file even after the name is removed, as in POSIX.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -32,8 +32,6 @@ makes it valid. The mark ensures that the last block of a frame is never all zer
 in a last frame whose payload holds a whole block of zeros remains undecidable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum
 from struct import Struct
@@ -59,7 +57,7 @@ BLOCK_BYTES: Final = 512
 # A payload shorter than this is copied, because a memoryview itself takes about 200 bytes.
 _VIEW_BYTES: Final = 256
 
-Payload = bytes | memoryview
+type Payload = bytes | memoryview
 
 _pack_head = _HEAD.pack
 _pack_checksums = _CHECKSUMS.pack

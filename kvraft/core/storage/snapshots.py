@@ -12,8 +12,6 @@ Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorith
 section 7.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
 from enum import IntEnum

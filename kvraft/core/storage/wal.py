@@ -31,8 +31,6 @@ Invariants:
 Diego Ongaro, "Consensus: Bridging Theory and Practice", 2014, sections 3.8 and 10.2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import IntEnum

@@ -6,8 +6,6 @@ so it needs no cleanup. Its caller keeps the entries that it still needs from be
 segment that it has just finished may be purged between two reads.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -12,8 +12,6 @@ a StoreError carries the store index at the time of the rejection, which is the 
 for a request from the log.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from kvraft.errors import CallerError, KvraftError

@@ -1,7 +1,5 @@
 """Limits of the key space, each with the reason for its value."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # --- key space ---------------------------------------------------------------------------

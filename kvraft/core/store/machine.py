@@ -22,12 +22,10 @@ Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorith
 7.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from inspect import getattr_static, isgeneratorfunction
 from types import CoroutineType
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 from weakref import ref
 
 from kvraft.errors import ForeignData, KvraftError, StorageError
@@ -36,8 +34,6 @@ _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
 # Given a clock, `MachineSnapshots.detach` reads no further part after this time. It returns, so
 # that other work can run.
 _SLICE_NS: Final = 1_000_000
-
-T = TypeVar("T")
 
 
 class Machine(Protocol):
@@ -75,7 +71,7 @@ class MachineWrapper:
     machine: Machine
 
 
-def unwrap(machine: T) -> T | Machine:
+def unwrap[T](machine: T) -> T | Machine:
     """Return the application's own object, for access to its attributes."""
     return machine.machine if isinstance(machine, MachineWrapper) else machine
 

@@ -8,8 +8,6 @@ Invariants: the marks of one log have consecutive sequence numbers, a mark's ind
 of its entry, and only a later mark replaces a mark.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple

@@ -10,9 +10,7 @@ million keys must fit into a few hundred megabytes, and deleting a directory mus
 contents.
 """
 
-from __future__ import annotations
-
-from typing import ClassVar, TypeAlias, final
+from typing import ClassVar, final
 
 from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES
 
@@ -69,8 +67,8 @@ class DirectoryInfo:
         self.expiration_ns = expiration_ns
 
 
-Node: TypeAlias = File | Directory
-EventNode: TypeAlias = File | DirectoryInfo
+type Node = File | Directory
+type EventNode = File | DirectoryInfo
 
 
 def size_of(node: Node) -> int:

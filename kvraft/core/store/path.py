@@ -5,8 +5,6 @@ byte string without a slash, other than `.` and `..`. Names are compared bytewis
 anything else, NUL and invalid UTF-8 included (etcd-2.3.8.md, sections 1 and 9).
 """
 
-from __future__ import annotations
-
 from kvraft.lib.go.paths import clean, looks_clean
 
 __all__ = ["clean", "depth", "is_in_hidden_child", "is_below", "looks_clean"]

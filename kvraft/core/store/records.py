@@ -4,8 +4,6 @@ etcd 2.3 keeps them in hidden parts of its tree. Here they are a flat map beside
 change still takes a store index and counts in the statistics, as it does there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvraft.core.store import event as actions
@@ -15,7 +13,7 @@ from kvraft.core.store.node import File
 from kvraft.core.store.request import Request
 from kvraft.core.store.stats import Stats
 
-RecordListener = Callable[[bytes | None], None]
+type RecordListener = Callable[[bytes | None], None]
 """Called with the name of a written or deleted record; None: any record may have changed."""
 
 

@@ -9,17 +9,13 @@ smallest gap that fits, so the copies fill a few gaps, and the others merge:
 Invariant: a copy equals its original, so no reader and no other member can tell the difference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.store.node import Directory, Node
 from kvraft.core.store.view import FrozenTree
-
-if TYPE_CHECKING:
-    from kvraft.core.mvcc.keyspace import KeySpace
-    from kvraft.core.store.store import Store
+lazy from kvraft.core.mvcc.keyspace import KeySpace
+lazy from kvraft.core.store.store import Store
 
 # Smaller values are in Python's own memory pools, where copying them gains little.
 MIN_VALUE_BYTES: Final = 480

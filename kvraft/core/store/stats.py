@@ -6,8 +6,6 @@ those counters are equal on all members and belong to the snapshot.
 The operations in `store.py` choose the counters, and reproduce the quirks of etcd 2.3.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _NAMES: Final = {

@@ -3,8 +3,6 @@
 Keys and values are bytes. Those that are not UTF-8 match only themselves.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

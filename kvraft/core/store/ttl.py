@@ -9,8 +9,6 @@ Callers pass in the time and remove the nodes. Invariant: every node of the tree
 is in exactly the bucket of that expiration (etcd-2.3.8.md, section 8).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 

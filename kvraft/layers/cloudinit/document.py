@@ -6,8 +6,6 @@ are concatenated, sections are merged, and otherwise the last value wins. Pure. 
 keys.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import chain, takewhile
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Ignition runs before the system starts, and can format disks. This program runs 
 what it cannot apply. Pure. JSON is parsed as YAML, which provides a line number for every key.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64decode
 from collections.abc import Iterator

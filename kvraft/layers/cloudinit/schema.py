@@ -3,8 +3,6 @@
 The settings of etcd, fleet and other services become variables, in the order of these tables.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -27,8 +25,8 @@ class ListOf(NamedTuple):
     entry: Field | Section
 
 
-Section = Mapping[str, "Field | ListOf | Section"]
-Schema = Field | ListOf | Section
+type Section = Mapping[str, Field | ListOf | Section]
+type Schema = Field | ListOf | Section
 
 _STRING: Final = Field(TEXT, re.compile("[^\0]*"))  # no NUL: system calls stop there
 _CONTENT: Final = Field()

@@ -1,7 +1,5 @@
 """`python -m kvraft.layers.confd`."""
 
-from __future__ import annotations
-
 from kvraft.layers.confd.main import main
 
 if __name__ == "__main__":

@@ -5,8 +5,6 @@ staged file remains. In a `reload_group`, one failed file blocks all changes; ot
 files are replaced, and `errors` has the reason. A skipped key never blocks other changes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ kvraft-confd forwards its signals to the command, and sends another signal when 
 It exits with the command's status.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -18,6 +16,8 @@ from typing import Final
 
 from kvraft.layers.confd.commands import SHELL, Commands
 from kvraft.layers.confd.logger import log
+lazy from kvraft.lib.program.process_tree import descendants, is_alive
+lazy from kvraft.lib.program.supervisor import FORWARDED, Supervisor, catch_signals
 
 # How long `notify` waits for a starting program to install its signal handler. Most programs are
 # quick. After the timeout, the signal is sent anyway.
@@ -44,8 +44,6 @@ class Child:
 
     def __init__(self, command: str, on_change: int, grace_s: float) -> None:
         """`on_change` is the signal for changed files; 0 for none."""
-        from kvraft.lib.program.supervisor import Supervisor  # most runs have no -exec
-
         self._command = command
         self._on_change = on_change
         # This lock is held while the command starts, so that `notify` never sees a partial start.
@@ -72,8 +70,6 @@ class Child:
 
         `next_signal` waits for a signal that has a handler.
         """
-        from kvraft.lib.program.supervisor import FORWARDED, catch_signals
-
         log.info("Starting %s", self._command)
         catch_signals([*FORWARDED, signal.SIGCHLD])
         with self._lock:
@@ -110,8 +106,6 @@ def _find_signal_target(pid: int, number: int) -> int:
 
     The shell of `sh -c 'prepare; serve'` would die of the signal, which is meant for its child.
     """
-    from kvraft.lib.program.process_tree import descendants, is_alive
-
     if survives_signal(pid, number):
         return pid
     with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:

@@ -11,8 +11,6 @@ Pid 1 of a container inherits all orphans and must reap them, but must not reap 
 before `Commands` has read their status. So only `Commands` starts any.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -20,7 +18,9 @@ import re
 import signal
 import threading
 from collections.abc import Callable
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
+lazy import subprocess
+lazy import tempfile
 
 from kvraft.errors import CallerError
 from kvraft.layers.confd.logger import log
@@ -28,16 +28,13 @@ from kvraft.lib import system
 from kvraft.lib.go.template import Template
 from kvraft.lib.quoting import quote
 
-if TYPE_CHECKING:
-    import subprocess
-
 # At most this much of a command's output is logged: the end, which usually has the error.
 MAX_OUTPUT_BYTES: Final = 16 << 10
 
 SHELL: Final = "/bin/sh"
 FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")
 
-_Hook = Callable[[], object]
+type _Hook = Callable[[], object]
 
 
 class CommandError(CallerError):
@@ -129,8 +126,6 @@ class Commands:
     def _start(
         self, command: str, output: IO[bytes], is_check: bool, on_start: _Hook | None
     ) -> subprocess.Popen[bytes]:
-        import subprocess
-
         words = [SHELL, "-c", command]
         if system.descriptor_limit() != self._descriptor_limit:
             # A shell restores the limit, because `preexec_fn` can deadlock in a threaded process.
@@ -155,8 +150,6 @@ class Commands:
         self, process: subprocess.Popen[bytes], timeout_s: float | None, is_check: bool
     ) -> int | None:
         """Wait for the exit status; after the timeout, kill the command and return None."""
-        import subprocess
-
         try:
             return process.wait(timeout_s)
         except subprocess.TimeoutExpired:
@@ -178,9 +171,6 @@ class Commands:
 
 def _output_file(dest: str) -> IO[bytes]:
     """Create a file without a name; on a read-only root, only the directory of `dest` takes it."""
-    # The import is deferred, because most runs change nothing and run no command.
-    import tempfile
-
     try:
         return tempfile.TemporaryFile()
     except OSError:

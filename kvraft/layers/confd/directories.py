@@ -4,8 +4,6 @@ Such a directory may be a Kubernetes volume. Its files are then in `..DATE/`, to
 links, and each visible name is a link into `..data`. Only the visible names outlast an update.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Errors of a run that say whether, and when, `-watch` should retry it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.errors import CallerError, KvraftError

@@ -1,7 +1,5 @@
 """Log lines as confd writes them: `2026-11-20T18:14:34Z HOST confd[PID]: INFO text`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

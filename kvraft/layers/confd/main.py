@@ -4,8 +4,6 @@ It renders all files once, at intervals, or with `-watch` whenever keys change. 
 failing resource does not stop other groups; `-onetime` then exits with status 1.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal
@@ -13,7 +11,8 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Final, NoReturn
+from types import FrameType
+from typing import Final, NoReturn
 
 from kvraft.client.errors import ClientError
 from kvraft.errors import CallerError, KvraftError
@@ -28,11 +27,16 @@ from kvraft.layers.confd.settings import ConfdSettings
 from kvraft.layers.confd.update import Lock, RunSettings, Updater, read_group, update_watchdog
 from kvraft.lib import system
 from kvraft.lib.program.flags import Exit
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from kvraft.client.client import Client
+lazy from kvraft.client.client import Client
+lazy from kvraft.client.store_access import StoreAccess
+lazy from kvraft.layers.confd.backends.documents import Documents
+lazy from kvraft.layers.confd.backends.environment import Environment
+lazy from kvraft.layers.confd.backends.store import Store
+lazy from kvraft.layers.confd.preview import diff_files, explain
+lazy from kvraft.layers.confd.watcher import Watcher, keys_of
+lazy from kvraft.lib.net import srv
+lazy from kvraft.lib.program.process import die_by
+lazy from kvraft.lib.program.supervisor import exit_as
 
 # The limit of open files is raised to this value if the hard limit allows, because each watch and
 # staged file takes a descriptor. The staged files of an `each` resource share one descriptor.
@@ -70,8 +74,6 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     try:
         status = _run(options, pause, child)
         if child:
-            from kvraft.lib.program.supervisor import exit_as
-
             sys.stdout.flush()
             exit_as(status)
         sys.exit(status)
@@ -81,8 +83,6 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     except _Signalled as signalled:
         if options.onetime or options.explain:
             # Die by the same signal, so that the parent sees that the run was interrupted.
-            from kvraft.lib.program.process import die_by
-
             die_by(signalled.number)
         log.info("Captured %s. Exiting...", _SIGNAL_NAMES[signalled.number])
         _exit_at_once(0)
@@ -181,9 +181,6 @@ def _watch(
     pause: _Pause,
     child: Child | None,
 ) -> int:
-    from kvraft.layers.confd.backends.store import Store
-    from kvraft.layers.confd.watcher import Watcher, keys_of
-
     groups, error = _load_groups(options)
     if not groups:
         return 1 if error or options.exec else 0
@@ -242,32 +239,22 @@ def _load_groups(options: ConfdSettings) -> tuple[list[Group], KvraftError | Non
 
 
 def _explain(options: ConfdSettings, backend: Backend) -> int:
-    from kvraft.layers.confd.preview import explain
-
     text, is_complete = explain(load(options.explain, options.confdir, options.prefix), backend)
     sys.stdout.write(text)
     return 0 if is_complete else 1
 
 
 def _print_diff(present: str, new: str) -> None:
-    from kvraft.layers.confd.preview import diff_files
-
     sys.stdout.write(diff_files(present, new))
 
 
 def open_backend(options: ConfdSettings, environ: Mapping[str, str]) -> tuple[Backend, Lock | None]:
     """Open the backend; return it and its lock function, if any. Raises CallerError."""
     if options.backend == "env":
-        from kvraft.layers.confd.backends.environment import Environment
-
         return Environment(environ), None
     if options.backend == "file":
-        from kvraft.layers.confd.backends.documents import Documents
-
         log.info("Backend source(s) set to %s", ", ".join(options.file))
         return Documents(options.file, options.filter), None
-    from kvraft.layers.confd.backends.store import Store
-
     nodes = _look_up_members(options) if options.srv_record else options.node
     log.info("Backend source(s) set to %s", ", ".join(nodes))
     plain = not (options.username or options.client_ca_keys or options.client_cert)
@@ -277,18 +264,14 @@ def open_backend(options: ConfdSettings, environ: Mapping[str, str]) -> tuple[Ba
 
 def _look_up_members(options: ConfdSettings) -> tuple[str, ...]:
     """Look up the members' URLs in DNS SRV records."""
-    from kvraft.lib.net.srv import SrvLookupError, look_up
-
     try:
-        found = look_up(options.srv_record)
-    except SrvLookupError as error:
+        found = srv.look_up(options.srv_record)
+    except srv.SrvLookupError as error:
         raise CallerError(f"Cannot get nodes from SRV records {error}") from None
     return tuple(f"{options.scheme}://{one.host}:{one.port}" for one in found)
 
 
 def _make_client(options: ConfdSettings, nodes: tuple[str, ...]) -> Client:
-    from kvraft.client.store_access import StoreAccess  # loads the client library, see `Store`
-
     files = options.client_ca_keys, options.client_cert, options.client_key
     return StoreAccess(nodes, *files, options.username, options.password).client()
 

@@ -1,7 +1,5 @@
 """What `-diff` and `-explain` print."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import posixpath

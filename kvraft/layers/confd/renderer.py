@@ -10,8 +10,6 @@ In these templates an undefined name is an error, and the trailing newline is ke
 sandbox, so a template cannot access the rest of the process.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import posixpath
@@ -31,6 +29,7 @@ from kvraft.lib.go.template import Template, TemplateError
 from kvraft.lib.go.template.signatures import Function
 from kvraft.lib.go.template.values import to_bytes
 from kvraft.lib.program.optional_deps import import_optional
+lazy from kvraft.lib.net import srv
 
 _JINJA_SUFFIX: Final = ".j2"
 # Jinja2 uses this file name for a template that was created from a string.
@@ -41,7 +40,7 @@ class RenderingError(CallerError):
     """A template cannot be read or rendered."""
 
 
-_Compiled = Callable[[Mapping[str, str] | None], str]
+type _Compiled = Callable[[Mapping[str, str] | None], str]
 
 
 class Renderer:
@@ -170,17 +169,14 @@ class SystemHost:
     def addresses(self, name: str) -> list[str]:
         try:
             found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return []
         return list({str(address[0]) for *_, address in found})
 
     def services(self, service: str, protocol: str, name: str) -> list[Service]:
-        # slower to import than most templates are to render, and rarely needed
-        from kvraft.lib.net.srv import SrvLookupError, look_up
-
         try:
-            found = look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)
-        except SrvLookupError as error:
+            found = srv.look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)
+        except srv.SrvLookupError as error:
             # Rendering continues after a failed lookup, as in confd. Log a warning, unless the
             # records simply do not exist.
             if not error.missing:

@@ -5,8 +5,6 @@ confd itself the file overrode the flags.) Pure: the caller passes in the functi
 file.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence

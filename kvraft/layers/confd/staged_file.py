@@ -1,7 +1,5 @@
 """Files staged next to their destinations, and hidden files with state for later runs."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

@@ -4,12 +4,11 @@ As in confd, names are case-insensitive. A value's type is checked when it is re
 never read are ignored, and `unused` lists them. Pure, except for `load`.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Collection, Mapping
 from typing import Final
+lazy from difflib import get_close_matches
 
 from kvraft.errors import CallerError
 
@@ -106,8 +105,6 @@ class Table:
         """
         texts = []
         for name in self.unused():
-            from difflib import get_close_matches  # here, since it is hardly ever needed
-
             near = suggestions.get(name) or "".join(
                 get_close_matches(name, {*self._used, *known}, 1)
             )

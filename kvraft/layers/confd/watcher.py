@@ -12,8 +12,6 @@ run is due:
 Invariant: despite any failures, a run that starts after the last change eventually succeeds.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import threading
@@ -39,7 +37,7 @@ from kvraft.layers.confd.update import Updater, read_group, update_watchdog
 # How long a shutdown waits for file updates in progress. Most take milliseconds.
 SHUTDOWN_GRACE_S: Final = 2.0
 
-Clock = Callable[[], float]
+type Clock = Callable[[], float]
 
 # The store's index at the end of an error message is ignored when detecting a repeated error.
 _INDEX_SUFFIX: Final = re.compile(r" \[\d+\]$")

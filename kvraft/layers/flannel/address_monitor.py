@@ -7,8 +7,6 @@ An address that the interface had beside the chosen one, or a floating one, is o
 the daemon leaves it as soon as the lost address returns, or a new one appears.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from ipaddress import IPv4Interface

@@ -4,8 +4,6 @@ Its status is 200 even without the store: a restart would not help, and would in
 of the udp backend. The body reports an outage, or rejected credentials.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Final

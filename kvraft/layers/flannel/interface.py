@@ -4,8 +4,6 @@ Pure: `kernel` lists the interfaces. Other hosts send to the selected address, u
 overrides it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

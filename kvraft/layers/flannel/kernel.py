@@ -5,8 +5,6 @@ requires the standard event loop, because uvloop has no netlink sockets. See `ro
 entries.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -6,8 +6,6 @@ and remains one. `next_step` decides from a listing alone; `acquire` executes th
 key is unchanged, so that no host overwrites another host's new lease.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re
@@ -123,7 +121,7 @@ def read_lease(node: KeyNode, subnet: IPv4Network) -> Lease:
     """Read one lease. Raises ValueError."""
     try:
         fields = json.loads(node.value or "")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, dict):
         raise ValueError("its value is not a JSON object")
@@ -253,7 +251,7 @@ class Leases:
                 await self._store.compare_and_delete(
                     self.key(step.lease.subnet), prev_index=step.lease.index
                 )
-            except (KeyExists, KeyNotFound, CompareFailed):
+            except KeyExists, KeyNotFound, CompareFailed:
                 continue  # another host was faster: look again
         raise LeaseError("Max retries reached trying to acquire a subnet")
 

@@ -4,8 +4,6 @@ It exits with status 0 after a signal, or when its lease is lost. The kernel's s
 that a restart interrupts no traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -25,6 +23,7 @@ from kvraft.lib import system
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
+lazy from kvraft.layers.flannel import health
 
 _log = logs.logger("flannel")
 
@@ -73,9 +72,6 @@ class FlannelServer(Server):
         runner = None
         try:
             if options.healthz_port:
-                # The import is deferred, because the HTTP server is slow to load.
-                from kvraft.layers.flannel import health
-
                 runner = await health.serve(
                     options.healthz_ip, options.healthz_port, self._store_problem
                 )

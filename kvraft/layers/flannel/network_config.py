@@ -4,8 +4,6 @@ Pure. Error texts are flanneld's, because people search for them. Ours cover onl
 that flanneld accepts but that cannot work. `daemon` reads the text from the store.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -157,7 +155,7 @@ def _parse_network(value: object) -> IPv4Network:
         raise ConfigError(f"Network {text} is IPv6; only IPv4 is supported")
     try:
         return IPv4Network(text, strict=False)
-    except (AddressValueError, NetmaskValueError):
+    except AddressValueError, NetmaskValueError:
         raise ConfigError(f"invalid CIDR address: {text}") from None
 
 

@@ -11,8 +11,6 @@ that hosts of both kinds reach each other. `kernel_sync` makes the changes.
               fe:8e:d3:05:b4:86 dev flannel.1 dst 192.168.77.3 self permanent
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -65,7 +63,7 @@ class FdbEntry:
         return f"{self.mac} dev {self.device} dst {self.host} self permanent"
 
 
-Entry = Route | Neighbour | FdbEntry
+type Entry = Route | Neighbour | FdbEntry
 # A route is installed after the entries that it needs, so that its first packet is delivered.
 _INSTALL_ORDER: Final = {
     Neighbour: 0,

@@ -3,8 +3,6 @@
 Pure. Flags that flanneld lacks are off by default, so that a migrated host behaves as before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Its four lines are flanneld's. It outlives the daemon, which uses it to get the same subnet again.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ lease, for this host's subnet, are accepted; flanneld forwards anything that arr
 packet for an unleased subnet is dropped, as is one that cannot be written immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """`python -m kvraft.layers.fleet` is `kvraft-fleetd`."""
 
-from __future__ import annotations
-
 from kvraft.layers.fleet.main import main
 
 if __name__ == "__main__":

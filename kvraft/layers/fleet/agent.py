@@ -11,8 +11,6 @@ the view has shown that key for its own machine and for no other.
 Must not know how units are run, or how the view is maintained.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Set

@@ -1,17 +1,11 @@
 """The interface for running the units of a machine; `systemd` and `process` implement it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.start_job import StartJob
-
-# This import is for types only. Each unit's supervising process (`process/runner.py`) imports this
-# module, and should not load the parser of unit files.
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.unit_file import UnitFile
+lazy from kvraft.layers.fleet.unit_file import UnitFile
 
 # Unit states are read at this interval, as in fleet, and after each successful step of the agent.
 # `BoundUnits` also uses the value as a tolerance when it compares stop and restart times.

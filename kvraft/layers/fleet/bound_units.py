@@ -7,8 +7,6 @@ does not control.
 Must not start anything itself. Invariant: a unit that exited by itself stays stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Set
 from typing import Final

@@ -7,8 +7,6 @@ Pure. Invariants: a placement depends only on the units and machines, not on the
 no two units on a machine conflict.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set

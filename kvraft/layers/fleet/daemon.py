@@ -5,8 +5,6 @@ from the fleet; `close` only stops the daemon, and the next one finds units and 
 unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Collection

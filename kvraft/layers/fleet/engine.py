@@ -9,8 +9,6 @@ acquisition. A change that still arrives late is harmless: it applies only if th
 still what the plan assumed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

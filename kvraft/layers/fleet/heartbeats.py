@@ -8,8 +8,6 @@ Invariant: a shared key is deleted only while it has the value written here, so 
 a key that it has taken over. Must not know what the values mean.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -103,7 +101,7 @@ class Heartbeats:
                 return
             try:
                 await write()
-            except (DidNotHappen, OutcomeUnknown):
+            except DidNotHappen, OutcomeUnknown:
                 # Skip the remaining writes of this `sync`, because they would probably fail too.
                 self._unreachable = True
             except ClientError as error:
@@ -134,7 +132,7 @@ class Heartbeats:
             result = await self._store.compare_and_swap(
                 key, heartbeat.value, prev_value=heartbeat.value, ttl=self._ttl
             )
-        except (KeyNotFound, CompareFailed):
+        except KeyNotFound, CompareFailed:
             if heartbeat.shared:
                 self._record_write(key, heartbeat, written.version, sent_s)
             else:

@@ -5,8 +5,6 @@ it at startup, overwriting what a previous daemon left, refreshes it three times
 rewrites it if it is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

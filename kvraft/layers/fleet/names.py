@@ -1,7 +1,5 @@
 """Unit names: validation, and their parts, such as the template of an instance. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

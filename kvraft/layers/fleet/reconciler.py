@@ -8,8 +8,6 @@ a unit that exited or failed. A start may have to wait until the unit has stoppe
 `start_blocker`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, StrEnum
 from typing import Final, NamedTuple

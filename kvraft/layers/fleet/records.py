@@ -13,8 +13,6 @@ Readers accept fields in any order and ignore unknown ones. A malformed value ra
 which must not crash any caller.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final
@@ -122,7 +120,7 @@ def decode_job_hash(text: str) -> str:
     numbers = _decode_object(text).get("UnitHash")
     try:
         found = bytes(numbers) if isinstance(numbers, list) else b""
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         found = b""
     if len(found) != _HASH_BYTES:
         raise InvalidRecord("its UnitHash is not a list of 20 bytes")
@@ -200,7 +198,7 @@ def decode_lease(text: str) -> tuple[str, int]:
 def _decode_object(text: str) -> dict[str, Any]:
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None
     if not isinstance(value, dict):
         raise InvalidRecord("it is not a JSON object")

@@ -13,8 +13,6 @@ done: a caller that waits for it (`RegistryCache.wait_for_index`) reads its own 
 raised OutcomeUnknown may be retried.
 """
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -190,7 +188,7 @@ class Registry:
                     await self._write(name, "object", content, job.object)
                     partly_written = True
                 return await self._write(name, "target-state", desired, job.desired)
-            except (CompareFailed, KeyExists, KeyNotFound):
+            except CompareFailed, KeyExists, KeyNotFound:
                 continue  # another client has written: redo both writes
             except (DidNotHappen, ReadFailed) as error:
                 if partly_written:

@@ -10,8 +10,6 @@ While the store is unreachable, the view stays as it was and reports its age. An
 like a broken connection, so the store is probed every few seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final

@@ -10,8 +10,6 @@ Pure. Only changed keys are parsed. Malformed records are skipped, with the reas
 Invariant: `fleet()` depends on the current keys, not on their history.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress

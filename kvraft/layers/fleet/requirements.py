@@ -4,8 +4,6 @@ Old spellings of an option are accepted. `%n`, `%N`, `%p` and `%i` in a value ex
 unit's name; everything outside this section is left to systemd.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

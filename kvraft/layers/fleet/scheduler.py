@@ -12,20 +12,16 @@ Pure. Invariants: the same fleet gives the same plan; after a plan is applied no
 plan, except the next unit of a draining machine; no unit moves without a reason.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from itertools import chain
 from types import MappingProxyType
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvraft.layers.fleet.constraints import DRAIN, Placement, reachable
 from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit
-
-H = TypeVar("H", bound=Hashable)
 
 
 class Schedule(NamedTuple):
@@ -102,7 +98,7 @@ class GracePeriod:
         self._duration_s = limit_s
         self._first_seen_s: dict[Hashable, float] = {}
 
-    def exceeded(self, names: Collection[H], now_s: float) -> Set[H]:
+    def exceeded[H: Hashable](self, names: Collection[H], now_s: float) -> Set[H]:
         """Return the names that were passed to every call for at least that long."""
         self._first_seen_s = {name: self._first_seen_s.get(name, now_s) for name in names}
         return frozenset(

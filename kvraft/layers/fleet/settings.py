@@ -5,8 +5,6 @@ settings or an exit out. What the original ignores in a file is ignored here too
 unknown options, invalid numbers, and everything inside a section.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The reasons why an inactive unit has not run. Pure, and quick to import for runners."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -6,8 +6,6 @@ here. The last log lines of a failed unit are stored for a while, so that they c
 machine is gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping
@@ -121,7 +119,7 @@ class StateReporter:
         try:
             self.states = await self._backend.states(tuple(self._agent.loaded))
             await self._agent.observe(self.states, queried_s)
-        except (BackendError, OSError):
+        except BackendError, OSError:
             # Report the last known states. The units may still be running here, so their keys must
             # not expire.
             await self._write_heartbeats()
@@ -178,7 +176,7 @@ class StateReporter:
                 await self._store.compare_and_swap(key, value, prev_index=inventory.version)
             else:
                 await self._store.create(key, value)
-        except (CompareFailed, KeyExists, KeyNotFound):
+        except CompareFailed, KeyExists, KeyNotFound:
             pass  # the view is behind
         except EtcdError as error:
             self._inventory_errors.update(

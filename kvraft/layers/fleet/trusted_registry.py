@@ -23,8 +23,6 @@ orphan is a protected unit that the inventory does not list. For example, with o
     the operator destroys it        -            placed       yes          it stops
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Set
 from contextlib import suppress
@@ -139,5 +137,5 @@ def _read_id(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             return file.read()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""  # a new machine

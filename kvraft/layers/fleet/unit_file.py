@@ -5,8 +5,6 @@ identifies the unit. Pure; must not know what any option means. Invariant: for e
 passes `check`, parsing its `text` gives an equal `UnitFile`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Completion scripts for bash, zsh and fish. They are static: pressing Tab starts no Python."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

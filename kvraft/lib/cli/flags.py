@@ -12,7 +12,7 @@ from kvraft.lib.go.durations import MAX_DURATION_S, parse_seconds, parse_whole, 
 from kvraft.lib.go.flag import Flags as Flags
 from kvraft.lib.go.flag import FlagScanner, FlagSyntaxError, read_boolean
 
-Kind = Callable[[str], object]
+type Kind = Callable[[str], object]
 """Parses the text of a flag's value. Raises ValueError."""
 
 _INT: Final = r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)"

@@ -4,8 +4,6 @@ Arguments, values and output pass through as bytes, whatever the locale. An inte
 pipe kills the process by its signal, as it would a C program.
 """
 
-from __future__ import annotations
-
 import gc
 import io
 import os
@@ -14,11 +12,12 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn, TextIO
 
 from kvraft.lib.cli.errors import BAD_ARGUMENTS
+lazy from kvraft.lib.system import signals
 
 # The numbers are spelled out because `signal` is slow to import, and has no SIGPIPE on Windows.
 _SIGINT, _SIGPIPE = 2, 13
 
-Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
+type Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 """Takes the arguments, stdin, stdout and stderr; returns the exit code."""
 
 
@@ -63,8 +62,5 @@ def _configure_stream(stream: TextIO | None, number: int) -> TextIO:
 
 
 def _die_by(number: int) -> NoReturn:
-    # The import is deferred because a normal exit does not need it.
-    from kvraft.lib.system import signals
-
     signals.die_by(number)
     os._exit(128 + number)

@@ -5,14 +5,10 @@ or make one line look like another. So a terminal gets such characters in Python
 `\\x1b` for an escape; pipes and files get the bytes.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, BinaryIO, TextIO, cast
+from collections.abc import Iterable
+from typing import BinaryIO, TextIO, cast
 
 from kvraft.lib.quoting import escape_controls
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 
 def on_one_line(text: str) -> str:

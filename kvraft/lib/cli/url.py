@@ -36,7 +36,7 @@ class Url(NamedTuple):
     opaque: str = ""
     raw_path: str = ""
 
-    def with_path(self, path: str, query: str = "") -> "Url":
+    def with_path(self, path: str, query: str = "") -> Url:
         return self._replace(path=path, raw_path="", query=query)
 
     def __str__(self) -> str:

@@ -8,8 +8,6 @@ Invariants: an iteration reads no page twice and holds one page per level, so it
 are bounded by the size of the file; invalid content raises only FormatError.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import BinaryIO, Final, NamedTuple
@@ -42,7 +40,7 @@ _FNV_BASIS: Final = 0xCBF29CE484222325
 _FNV_PRIME: Final = 0x100000001B3
 
 # The offset of the key in the file, the key and the value. A plain tuple: there are millions.
-Item = tuple[int, bytes, bytes]
+type Item = tuple[int, bytes, bytes]
 
 
 class FormatError(Exception):

@@ -7,8 +7,6 @@ There is no free list, as in etcd's files, and no inline bucket.
 Invariant: memory and the work between two pauses are limited to one node per level of a tree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -26,7 +24,7 @@ _MAX_UNUSED_DIVISOR: Final = 8
 # between. Copying a 10 MB value at once would take 10 ms.
 _PIECE_BYTES: Final = 256 << 10
 
-Items = Iterable[tuple[bytes, bytes] | None]
+type Items = Iterable[tuple[bytes, bytes] | None]
 """The keys and values of a bucket, sorted by key; None marks a pause in the work."""
 
 
@@ -59,7 +57,7 @@ class Writer:
         """The size of the file; 0 until it has been measured."""
         return self._page_count * PAGE_BYTES
 
-    def measure(self) -> Generator[None, None, None]:
+    def measure(self) -> Generator[None]:
         """Compute the layout of the file, with a pause after each node."""
         layout = _Layout()
         for _ in layout.nodes(self._buckets):

@@ -1,9 +1,9 @@
 """The duration syntax of all programs, which is Go's plus `d` for days, and Go's output format."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
+
+lazy from kvraft.lib.quoting import quote
 
 _PART: Final = r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d)?"
 _MICRO: Final = ("us", "µs", "μs")
@@ -61,10 +61,6 @@ def read_duration(text: str) -> float:
 
 
 def _quoted(text: str) -> str:
-    from kvraft.lib.quoting import (
-        quote,  # imported late: only errors need it
-    )
-
     return quote(text)
 
 

@@ -6,8 +6,6 @@ since scripts match them. Daemons build on this in `program/flags.py`, kvraftctl
 `cli/flags.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final
 

@@ -9,8 +9,6 @@ Matching takes time proportional to the length of the text times that of the pat
 at the first match of the text before the next `*`, and never backtracks. Used by confd and fleet.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

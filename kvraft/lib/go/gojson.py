@@ -4,8 +4,6 @@ Users search for these messages, which appear in the output of commands and in e
 own files. Pure.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

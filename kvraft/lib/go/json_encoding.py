@@ -8,8 +8,6 @@ Invariant: escape(a + b"/" + c) is escape(a) + b"/" + escape(c), so that a listi
 of a directory once for all its children.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 Invariant: clean(clean(p)) == clean(p).
 """
 
-from __future__ import annotations
-
 
 def clean(path: bytes) -> bytes:
     """Return the canonical form of a path: rooted, without empty, `.` and `..` components."""

@@ -3,9 +3,9 @@
 `lib/net/urls.py` builds member URLs on it, and `lib/cli/url.py` the URLs of requests.
 """
 
-from __future__ import annotations
-
 from typing import Final
+
+lazy from kvraft.lib.quoting import quote
 
 LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SAFE_IN_HOST: Final = (LETTERS + "0123456789-._~!$&'()*+,;=:[]<>\"").encode()
@@ -83,8 +83,6 @@ def parse_error(url: str, reason: UrlError) -> UrlError:
 
 
 def _quoted(text: str) -> str:
-    from kvraft.lib.quoting import quote  # for errors only
-
     return quote(text)
 
 

@@ -6,8 +6,6 @@ default only requests that look like a browser's must use one of the server's na
 may use any name, as with etcd 2.3. A whitelist makes the rule strict for all clients.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from ipaddress import ip_address

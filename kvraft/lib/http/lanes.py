@@ -18,8 +18,6 @@ A long queue is no failure of the server, and neither is a blocked event loop. S
 up only if its lane *stalls*: the loop runs, but the lane gets no response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

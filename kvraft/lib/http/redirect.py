@@ -4,8 +4,6 @@ Servers such as nginx may send a key's UTF-8 bytes unescaped. Each byte has to r
 unchanged, or the request would address another key.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote, urljoin, urlsplit

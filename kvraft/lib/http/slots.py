@@ -9,15 +9,13 @@ One timer per second looks for connections past a deadline, so that a request ne
 own. Independent of the HTTP implementation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from asyncio import AbstractEventLoop
 from collections.abc import Iterator
 from itertools import islice
 from operator import itemgetter
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from kvraft.lib import system
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
@@ -114,10 +112,7 @@ class Connection(Protocol):
         """Close at once."""
 
 
-C = TypeVar("C", bound=Connection)
-
-
-class ConnectionSlots(Generic[C]):
+class ConnectionSlots[C: Connection]:
     """The connections of one or more listeners. Invariant: `connections` are those not yet lost."""
 
     def __init__(self, loop: AbstractEventLoop, max_connections: int, log: logging.Logger) -> None:

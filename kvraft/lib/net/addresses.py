@@ -5,10 +5,9 @@ contain that dot. A host may also be an IPv6 address with a zone, such as `fe80:
 URL writes as `%25eth0`; the zone is meaningful on this machine only.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
+lazy from ipaddress import ip_address
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -60,8 +59,6 @@ def to_tls_server_name(host: str) -> str:
 
 def is_loopback(host: str) -> bool:
     """Whether this is a loopback address, or the name localhost; nothing is resolved."""
-    from ipaddress import ip_address  # clients start faster without it
-
     try:
         return ip_address(host).is_loopback
     except ValueError:

@@ -4,18 +4,15 @@ The rule is that of `sockets`: if an address has not responded after 250 ms, the
 in parallel, so an address whose packets are dropped cannot use up the timeout. Imports very little.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator, Sequence
 from itertools import chain, zip_longest
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy from aiohappyeyeballs import AddrInfoType
 
 from kvraft.lib import system
-
-if TYPE_CHECKING:
-    from aiohappyeyeballs import AddrInfoType
 
 # After this delay, the next address of a host is tried in parallel (RFC 8305).
 DIAL_STAGGER_S: Final = 0.25

@@ -10,8 +10,6 @@ many times a second; after a burst, they share one lookup per second.
 `DNS_CACHE` serves all threads and event loops of the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import socket
@@ -20,15 +18,14 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+lazy from aiohappyeyeballs import AddrInfoType
 
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DNS_FRESH_S
 from kvraft.lib.net.lookup import is_no_such_host
 from kvraft.lib.system import loops
-
-if TYPE_CHECKING:
-    from aiohappyeyeballs import AddrInfoType
 
 # A caller waits this long for a refresh, and then uses the old result. A working name server
 # responds within milliseconds.
@@ -46,11 +43,12 @@ LOOKUP_INTERVAL_S: Final = 1
 # quickly.
 LOOKUP_BURST: Final = 10
 
-Resolve = Callable[[str], "list[AddrInfoType]"]
+type Addresses = list[AddrInfoType]
+type Resolve = Callable[[str], Addresses]
 """Returns the addresses of a host name, with any port. Blocks; raises OSError."""
 
 
-def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
+def resolve_with_system(host: str, port: int = 0) -> Addresses:
     """Call getaddrinfo, which uses the hosts file and search list. Blocks; raises OSError."""
     try:
         return list(socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM))
@@ -60,13 +58,13 @@ def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
 
 
 class _CacheEntry(NamedTuple):
-    addresses: list[AddrInfoType]
+    addresses: Addresses
     resolved_at_s: float
     stale: bool = False
 
 
 class _LastLookup(NamedTuple):
-    found: list[AddrInfoType] | OSError
+    found: Addresses | OSError
     allowed_at_s: float  # earliest time of the next lookup
 
 
@@ -85,11 +83,11 @@ class DnsCache:
     def forget_threads(self) -> None:
         """Start without running lookups; a fork inherits them, but not their threads."""
         self._lock = threading.Lock()
-        self._running: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not finished yet
+        self._running: dict[str, Future[Addresses | OSError]] = {}  # not finished yet
         self._waiting: deque[str] = deque()  # running lookups that have no thread yet
         self._threads = 0
 
-    async def addresses(self, host: str, port: int) -> list[AddrInfoType]:
+    async def addresses(self, host: str, port: int) -> Addresses:
         """The addresses of a host. Raises OSError if it has none."""
         cached = _parse_ip_literal(host) or self._fresh_addresses(host)
         if cached is None:
@@ -112,13 +110,13 @@ class DnsCache:
             if cached := self._entries.get(host):
                 self._entries[host] = cached._replace(stale=True)
 
-    def _fresh_addresses(self, host: str) -> list[AddrInfoType] | None:
+    def _fresh_addresses(self, host: str) -> Addresses | None:
         cached = self._entries.get(host)
         if cached is None or cached.stale or self._now_s() - cached.resolved_at_s >= DNS_FRESH_S:
             return None
         return cached.addresses
 
-    async def _refresh(self, host: str) -> list[AddrInfoType]:
+    async def _refresh(self, host: str) -> Addresses:
         """Look a name up; fall back to the cached addresses if the lookup is slow or fails."""
         cached = self._entries.get(host)
         if cached is not None and self._now_s() - cached.resolved_at_s >= MAX_STALE_S:
@@ -140,12 +138,12 @@ class DnsCache:
 
     # --- the threads ----------------------------------------------------------------------
 
-    def _start_lookup(self, host: str) -> Future[list[AddrInfoType] | OSError]:
+    def _start_lookup(self, host: str) -> Future[Addresses | OSError]:
         """The running lookup of this name, or a new one; the last one if there were too many."""
         with self._lock:
             if host in self._running:
                 return self._running[host]
-            future: Future[list[AddrInfoType] | OSError] = Future()
+            future: Future[Addresses | OSError] = Future()
             if (fresh := self._fresh_addresses(host)) is not None:  # a lookup has just finished
                 future.set_result(fresh)
                 return future
@@ -188,14 +186,14 @@ class DnsCache:
                     self._entries.pop(host, None)
             future.set_result(found)
 
-    def _try_resolve(self, host: str) -> list[AddrInfoType] | OSError:
+    def _try_resolve(self, host: str) -> Addresses | OSError:
         try:
             return self._resolve(host)
         except OSError as error:
             # The traceback's frames would refer to the error, and form a reference cycle.
             return error.with_traceback(None)
 
-    def _count_lookup(self, host: str, found: list[AddrInfoType] | OSError) -> None:
+    def _count_lookup(self, host: str, found: Addresses | OSError) -> None:
         at_s = self._now_s() - (LOOKUP_BURST - 1) * LOOKUP_INTERVAL_S
         if (last := self._last_lookups.pop(host, None)) is not None:
             at_s = max(at_s, last.allowed_at_s)
@@ -203,7 +201,7 @@ class DnsCache:
         if len(self._last_lookups) > MAX_CACHED_NAMES:
             del self._last_lookups[next(iter(self._last_lookups))]
 
-    def _store(self, host: str, found: list[AddrInfoType]) -> None:
+    def _store(self, host: str, found: Addresses) -> None:
         self._entries.pop(host, None)
         self._entries[host] = _CacheEntry(found, self._now_s())
         if len(self._entries) > MAX_CACHED_NAMES:
@@ -222,11 +220,11 @@ def _with_zone(address: tuple[Any, ...]) -> str:
     return f"{host}%{address[3]}" if len(address) > 3 and address[3] and "%" not in host else host
 
 
-def _parse_ip_literal(host: str) -> list[AddrInfoType] | None:
+def _parse_ip_literal(host: str) -> Addresses | None:
     """Return the address info of an IP literal; None for a host name."""
     try:
         return list(
             socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         )
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None

@@ -1,7 +1,5 @@
 """Reads the address of a network interface on Linux, for fleet and flannel."""
 
-from __future__ import annotations
-
 import fcntl
 import socket
 import struct

@@ -1,14 +1,12 @@
 """Looks up a host name with a timeout, for `http/blocking.py`; the error messages are Go's."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from typing import Any
 
 RESOLVER_FILE = "/etc/resolv.conf"
 
-Addresses = list[tuple[Any, Any, int, str, Any]]
+type Addresses = list[tuple[Any, Any, int, str, Any]]
 
 
 def is_no_such_host(error: BaseException | None) -> bool:

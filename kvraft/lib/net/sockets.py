@@ -4,41 +4,33 @@ A firewall may drop packets silently, so after 250 ms the next address is tried 
 alternating between IPv6 and IPv4 (RFC 8305). The DNS lookup does not count towards the timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+lazy import socket
+
+lazy from aiohappyeyeballs import AddrInfoType, start_connection
 
 from kvraft.errors import drop_tracebacks
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.system import forks, loops
-
-if TYPE_CHECKING:
-    import socket
-
-    from aiohappyeyeballs import AddrInfoType
-
-    from kvraft.lib.net.addresses import ServerAddress
+lazy from kvraft.lib.net.addresses import ServerAddress
 
 # `_cancel_late` delays a cancellation by this many event loop iterations, until the TCP transport
 # is set up. It takes one iteration each to start the connecting task, to start the transport, and
 # to resume the task.
 _SETUP_ITERATIONS = 3
 
-_ProtocolT = TypeVar("_ProtocolT", bound=asyncio.BaseProtocol)
 
-
-async def connect(
+async def connect[ProtocolT: asyncio.BaseProtocol](
     address: ServerAddress,
-    factory: Callable[[], _ProtocolT],
+    factory: Callable[[], ProtocolT],
     timeout_s: float,
     context: ssl.SSLContext | None,
     set_options: Callable[[socket.socket], None] | None = None,
-) -> tuple[asyncio.Transport, _ProtocolT]:
+) -> tuple[asyncio.Transport, ProtocolT]:
     """Connect a new protocol to a server, over TLS if there is a context.
 
     `timeout_s` applies to each address, and again to the TLS handshake. Raises OSError, including
@@ -66,9 +58,9 @@ async def connect(
     return transport, protocol
 
 
-async def _cancel_late(
-    task: asyncio.Task[tuple[asyncio.Transport, _ProtocolT]],
-) -> tuple[asyncio.Transport, _ProtocolT]:
+async def _cancel_late[ProtocolT: asyncio.BaseProtocol](
+    task: asyncio.Task[tuple[asyncio.Transport, ProtocolT]],
+) -> tuple[asyncio.Transport, ProtocolT]:
     """Await a TLS connection, and pass a cancellation on only once its TCP transport is set up.
 
     Before that, uvloop would close the transport under the handshake, which logs a fatal error.
@@ -89,7 +81,9 @@ async def _cancel_late(
         del task
 
 
-def _discard_connection(task: asyncio.Task[tuple[asyncio.Transport, _ProtocolT]]) -> None:
+def _discard_connection[ProtocolT: asyncio.BaseProtocol](
+    task: asyncio.Task[tuple[asyncio.Transport, ProtocolT]],
+) -> None:
     if not task.cancelled():
         drop_tracebacks(task.exception())
         if task.exception() is None:
@@ -109,9 +103,6 @@ async def connect_streams(
 
 
 async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
-    # The import is deferred because a single-member cluster usually opens no connection.
-    from aiohappyeyeballs import start_connection
-
     try:
         return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)
     except OSError as error:

@@ -5,8 +5,6 @@ sockets do not report a closed port. So it is given connected sockets, and fails
 messages are Go's, since scripts match them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import socket
@@ -86,7 +84,7 @@ def _system_resolver() -> dns.resolver.Resolver:
         return dns.resolver.Resolver()
     except dns.resolver.NoResolverConfiguration:
         raise
-    except (ValueError, dns.exception.DNSException):
+    except ValueError, dns.exception.DNSException:
         # dnspython rejects what libc skips: invalid UTF-8, a server's host name, an invalid domain.
         with open(RESOLVER_FILE, encoding="utf-8", errors="replace") as lines:
             usable = "\n".join(" ".join(_usable_words(line.split())) for line in lines)
@@ -107,7 +105,7 @@ def _usable_words(words: list[str]) -> list[str]:
 def _is_domain(text: str) -> bool:
     try:
         dns.name.from_text(text)
-    except (ValueError, dns.exception.DNSException):
+    except ValueError, dns.exception.DNSException:
         return False
     return True
 

@@ -5,11 +5,10 @@ Pure, except for `resolve_host`. Lists of URLs are always sorted, because member
 order.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
+lazy import socket
 
 from kvraft.lib.go.url import UrlError as UrlError
 from kvraft.lib.go.url import parse_error, split_url, unescape
@@ -105,8 +104,6 @@ def same_urls(left: Sequence[str], right: Sequence[str], resolve: Callable[[str]
 
 def resolve_host(host: str) -> str:
     """The first address of a host name, IPv4 preferred. Blocks; raises OSError."""
-    import socket  # only needed to resolve names
-
     found = socket.getaddrinfo(host or None, None, type=socket.SOCK_STREAM)
     addresses = sorted(found, key=lambda item: item[0] != socket.AF_INET)
     return str(addresses[0][4][0])

@@ -7,8 +7,6 @@ take it for a user name.
 Importing `cryptography` is slow, so servers and clients do not import this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -100,7 +98,7 @@ _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 def _load_key(pem: bytes) -> _Key:
     try:
         key = serialization.load_pem_private_key(pem, password=None)
-    except (TypeError, ValueError, UnsupportedAlgorithm):
+    except TypeError, ValueError, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, _Key):
         raise ValueError("the key is not an unencrypted ECDSA or RSA key in PEM format")

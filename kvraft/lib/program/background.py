@@ -4,8 +4,6 @@ They go to the event loop's exception handler, which logs them, and ends a daemo
 memory. Work without which the process must stop uses `process.report_failure` instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager

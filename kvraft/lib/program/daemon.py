@@ -7,8 +7,6 @@ closed. SIGUSR1 is ignored, as in etcd.
 Invariant: when `run` returns, `start` has returned or been cancelled, and its server has stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -101,7 +99,7 @@ class Shutdown:
         self.begin(1)
 
 
-Start = Callable[[Shutdown], Coroutine[Any, Any, Server]]
+type Start = Callable[[Shutdown], Coroutine[Any, Any, Server]]
 """Starts the server, or raises StartRefused; the server uses the `Shutdown` for later errors."""
 
 

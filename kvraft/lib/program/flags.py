@@ -6,13 +6,12 @@ A daemon declares its flags as the fields of its settings, a `NamedTuple` with d
 `flags_of`. The server has a table instead (`bootstrap/server_flags.py`), which also makes its help.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
+lazy import ipaddress
 
 from kvraft.lib.go.durations import parse_whole
 from kvraft.lib.go.flag import Flags, FlagScanner, UndefinedFlag
@@ -283,8 +282,6 @@ def read_ip_port(text: str) -> str:
         host, port = split_host_port(text.strip())
     except UrlError as error:
         raise FlagValueError(str(error)) from None
-    import ipaddress  # for the flags of etcd 0.4 only
-
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

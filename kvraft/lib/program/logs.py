@@ -11,21 +11,17 @@ text` if standard error is systemd's journal, which adds the date itself and tak
 the prefix (sd-daemon(3)).
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
+from typing import Final, NamedTuple, TextIO
+lazy from asyncio import AbstractEventLoop, TimerHandle
 
 from kvraft.lib.files import open_log_file
 from kvraft.lib.quoting import one_line, without_credentials
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop, TimerHandle
 
 # `RepeatFilter` tracks at most this many different lines at a time, which limits its memory.
 # Further lines are logged without merging.

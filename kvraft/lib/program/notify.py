@@ -6,8 +6,6 @@ that systemd restarts a process whose loop is stuck. While the socket is full, w
 boot, messages are queued without blocking the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

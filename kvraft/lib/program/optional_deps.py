@@ -1,7 +1,5 @@
 """Loads the libraries that only an extra of kvraft installs, such as Jinja2 for confd."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from importlib import import_module

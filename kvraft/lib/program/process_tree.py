@@ -4,8 +4,6 @@ A process that adopts orphans stays the ancestor of everything that it starts, i
 processes of other users. The command supervisor and fleet's unit runner both rely on this.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os
@@ -123,5 +121,5 @@ def _stat(pid: int | str) -> list[str]:
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             return file.read().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return []

@@ -14,8 +14,6 @@ as Ctrl-C, reaches the command directly and must not be forwarded as well. The k
 whether a signal was sent to a group; the *relay*, which is in the group too, finds out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -6,14 +6,13 @@ disk and the work of other threads, and a thread that is blocked forever is not 
 Never use this in a process that belongs to an application.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import asyncio
+lazy from asyncio import Future
 
-if TYPE_CHECKING:
-    from asyncio import Future
+lazy from kvraft.lib.system import cpu_timer
 
 # The member's WatchdogSec, so that this ends no process that systemd would let live.
 LOOP_CPU_LIMIT_S: Final = 30
@@ -31,8 +30,6 @@ def cpu_limit(limit_s: float, subject: str) -> Iterator[Callable[[], None]]:
     timer = None
     # Python may be built without ctypes, and a sandbox may forbid timers.
     with suppress(ImportError, OSError, ValueError):
-        from kvraft.lib.system import cpu_timer
-
         if cpu_timer.SUPPORTED:
             timer = cpu_timer.AbortTimer(
                 f"kvraft watchdog: {subject} is hung after {limit_s} s of CPU time, exiting"
@@ -47,9 +44,6 @@ def cpu_limit(limit_s: float, subject: str) -> Iterator[Callable[[], None]]:
 
 async def watch_loop(until: Future[Any] | None = None) -> None:
     """Abort the process if the running loop spins in one iteration; by default until canceled."""
-    # The import is deferred because confd often needs no asyncio, and starts faster without it.
-    import asyncio
-
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
 

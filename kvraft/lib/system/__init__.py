@@ -10,8 +10,6 @@ The package is never compiled, since mypyc would keep only the branches of the s
 on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -6,8 +6,6 @@ prints a message and all stacks, and calls abort(3). That also ends PID 1, and n
 signals that profilers use or that confd forwards. Child processes do not inherit the timer.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -7,8 +7,6 @@ The child replaces each copy with an unconnected socket. It cannot just close th
 objects still have the number, and would later close whichever file has reused it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -22,7 +20,7 @@ from kvraft.lib import system
 
 _WILDCARDS: Final[dict[int, str]] = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
 
-_Sockets = dict[ref[socket.socket], os.stat_result]
+type _Sockets = dict[ref[socket.socket], os.stat_result]
 
 _locks: Final[dict[int, os.stat_result]] = {}  # by descriptor
 # Unlike a WeakKeyDictionary, a plain dict can be copied while another thread changes it.

@@ -12,8 +12,6 @@ Other allocators, such as musl's, take no blocks from that heap, so nothing happ
 pools for objects of up to 512 bytes are out of reach.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 from collections.abc import Iterator

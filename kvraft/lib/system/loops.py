@@ -4,8 +4,6 @@ Our own loops are selector loops everywhere. But on Windows, a client or a node 
 application's default loop, the proactor, which cannot tell when a socket is readable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import selectors

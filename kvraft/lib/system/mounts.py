@@ -1,7 +1,5 @@
 """Reads Linux's table of mounts; see proc_pid_mountinfo(5)."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final, NamedTuple

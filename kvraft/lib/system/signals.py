@@ -1,7 +1,5 @@
 """Ends this process as a signal would, on Linux, macOS and Windows."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -4,8 +4,6 @@ Each request is checked in this order: whether the cluster supports auth yet, th
 the client's root role, the body (etcd-2.3.8.md, sections 22.1, 22.3, 22.4 and 22.5).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -36,8 +34,8 @@ _LIST_METHODS: Final = (b"GET",)
 _ITEM_METHODS: Final = (b"GET", b"PUT", b"DELETE")
 _log: Final = logging.getLogger("kvraft.etcdhttp")
 
-Serve = Callable[[MemberConnection], None]
-ServeOne = Callable[[MemberConnection, str], None]
+type Serve = Callable[[MemberConnection], None]
+type ServeOne = Callable[[MemberConnection, str], None]
 
 
 class AuthRoutes:

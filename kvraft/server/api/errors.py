@@ -4,8 +4,6 @@ The numbers are defined only here. The store names its errors by kind, and param
 the constants below (etcd-2.3.8.md, section 12).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

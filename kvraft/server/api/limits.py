@@ -1,7 +1,5 @@
 """Limits that several modules of the v2 API share, each with its reason."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # Each slice of a long response, such as a directory listing, or of a long form is charged at least

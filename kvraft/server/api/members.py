@@ -4,8 +4,6 @@ Checks come in this order: the root role, id, content type, JSON, URLs, the clus
 service validates the URLs, since flags follow the same rules (etcd-2.3.8.md, sections 17 and 19).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -27,6 +25,7 @@ from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.service import Service
 from kvraft.server.http.response import JSON, PLAIN_ERROR, message
 from kvraft.server.http.router import METHOD_NOT_ALLOWED, Router, respond_plain_text
+lazy from kvraft.lib.go import gojson
 
 PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
@@ -65,8 +64,6 @@ def parse_peer_urls(body: bytes) -> tuple[str, ...]:
 
     As in Go, keys match in any case, the last one wins, others are ignored, and null is empty.
     """
-    from kvraft.lib.go import gojson  # rarely needed: members seldom change
-
     if len(body) > MAX_CHANGE_BYTES:
         raise BadBody("http: request body too large")
     try:

@@ -24,8 +24,6 @@ Invariants: every callback is called exactly once, on the event loop, unless it 
 unknown user is treated like a wrong password, so that clients cannot learn which users exist.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import OrderedDict
@@ -34,6 +32,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final
+
+lazy import bcrypt
 
 # Two threads check 40 new passwords a second, and leave the other cores to the member.
 PASSWORD_THREADS: Final = 2
@@ -55,9 +55,9 @@ MAX_PASSWORD_BYTES: Final = 72
 # The password of an unknown user is checked against this hash, so that it takes equally long.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
 
-Checked = Callable[["bool | None"], None]
-Hashed = Callable[["str | None"], None]
-Withdraw = Callable[[], bool]
+type Checked = Callable[[bool | None], None]
+type Hashed = Callable[[str | None], None]
+type Withdraw = Callable[[], bool]
 """Drops a callback whose client has left; False if it is too late, so that it is still called."""
 
 # The queue of passwords to hash has this key instead of a client address.
@@ -286,9 +286,6 @@ def _is_password(password: bytes, password_hash: str | None) -> bool:
 
 
 def _matches(password: bytes, password_hash: bytes) -> bool:
-    # The import is late because many members never check a password.
-    import bcrypt
-
     try:
         return bcrypt.checkpw(password, password_hash)
     except ValueError:
@@ -297,6 +294,4 @@ def _matches(password: bytes, password_hash: bytes) -> bool:
 
 
 def _hash(password: bytes) -> str:
-    import bcrypt
-
     return bcrypt.hashpw(password, bcrypt.gensalt(BCRYPT_COST, prefix=b"2a")).decode("ascii")

@@ -8,8 +8,6 @@ None of this may block the event loop. Objects are counted in slices. Frozen obj
 a server; see `server.lifecycle`) are not counted, because that would visit each of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -8,8 +8,6 @@ The service explains a delay, unless the client caused it by not reading. The lo
 clients but never values, and is rate-limited: when everything is slow, a few lines are enough.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

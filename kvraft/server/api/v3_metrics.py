@@ -3,8 +3,6 @@
 Only the methods in the API's table have counters, so a client cannot create a time series.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ before it sends events, and its connection checks about once a second.
 Invariant: a watch sends nothing after its member has applied the change that forbids it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -10,8 +10,6 @@
 All sockets are bound before the first one listens, so that a failed start leaves nothing behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket
@@ -29,12 +27,12 @@ from kvraft.server.http.listener import bind_error
 # host name. The first attempt rarely fails.
 FREE_PORT_ATTEMPTS: Final = 20
 
-Sockets = tuple[socket.socket, ...]
-SocketsByUrl = Mapping[str, Sequence[socket.socket]]
+type Sockets = tuple[socket.socket, ...]
+type SocketsByUrl = Mapping[str, Sequence[socket.socket]]
 """The sockets of each URL; none for one whose addresses all belong to another URL as well."""
 
 _WILDCARDS: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
-_Owner = tuple[int, str]
+type _Owner = tuple[int, str]
 """The number of a group, and a scheme."""
 _KEEP_ALIVE_S: Final = 30  # what etcd 2.3 sets
 _MISSING_ADDRESS_ERRNOS: Final = frozenset(

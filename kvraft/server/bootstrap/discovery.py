@@ -8,8 +8,6 @@ deleted one frees its slot.
 Independent of how a member starts. Sleeps go through `Timing`, so that tests need not wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ order. Responses are untrusted, and checked. The caller decides what to do about
 class: `ServiceUnreachable`, `RequestRejected`, or any other `RequestFailed`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

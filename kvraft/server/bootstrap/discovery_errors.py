@@ -9,8 +9,6 @@
 The messages and levels are etcd 2.3's.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import Final

@@ -8,8 +8,6 @@ or to a member that has voted and then lost its data. The receipt excludes both 
 * `initial_state.py` deletes it durably before the member sends a Raft message.
 """
 
-from __future__ import annotations
-
 import posixpath
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Limits of a member's startup that several modules use, each with the reason for its value."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # --- discovery, a member's side ----------------------------------------------------------

@@ -4,21 +4,16 @@ These are the default ports 4001 and 7001 with `--enable-v3`, since etcd 3 does 
 ETCD_LISTEN_METRICS_URLS, which may be meant for an etcd on the same machine.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container
 from types import MappingProxyType
-from typing import TYPE_CHECKING
 
 from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program.logs import LogLine
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.bootstrap.server_flags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
-
-if TYPE_CHECKING:
-    from kvraft.server.bootstrap.settings import ServerSettings
+lazy from kvraft.server.bootstrap.settings import ServerSettings
 
 
 async def without_unusable_ports(settings: ServerSettings) -> tuple[ServerSettings, list[LogLine]]:

@@ -4,10 +4,8 @@ Anything may listen at a mistyped address, so all input is limited and validated
 used: importing one takes as long as importing the rest of a member.
 """
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.errors import drop_tracebacks
@@ -17,9 +15,7 @@ from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.net.urls import normalize_urls
 from kvraft.server.bootstrap import limits
 from kvraft.server.transport.peer import context_for
-
-if TYPE_CHECKING:
-    from kvraft.server.transport.tls import ContextSource
+lazy from kvraft.server.transport.tls import ContextSource
 
 # A response may exceed the limit of its body by this much, to allow for headers. Our responses have
 # about 200 bytes of headers.

@@ -5,21 +5,17 @@ and abandon the data. The messages are etcd 2.3's, with Go's wording for system 
 docs/server.md, "Data directory".
 """
 
-from __future__ import annotations
-
 import logging
 import posixpath
 from enum import Enum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.storage.datadir import INCOMPLETE, Paths
 from kvraft.errors import DiskFull
 from kvraft.lib.files import disk_error, make_dirs, with_read_only_advice
 from kvraft.lib.program.logs import NOTICE, LogLine
 from kvraft.lib.program.process import StartRefused, start_refused
-
-if TYPE_CHECKING:
-    from kvraft.core.storage import Files
+lazy from kvraft.core.storage import Files
 
 SEED_FILE: Final = "bootstrap-seed"  # see `rendezvous.py`
 RECEIPT_FILE: Final = "discovery-receipt"  # see `discovery_receipt.py`

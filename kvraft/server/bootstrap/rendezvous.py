@@ -23,8 +23,6 @@ A crash during the first start changes nothing: the seed is durable before its I
 single founder decides. If a disk is lost then, case 3 applies, or all wait for the operator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -32,7 +30,8 @@ import posixpath
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy import socket
 
 from kvraft.core import ids
 from kvraft.lib.files import disk_errors, write_file
@@ -44,22 +43,17 @@ from kvraft.server.bootstrap.peer_documents import NotServed, fetch
 from kvraft.server.bootstrap.process_kind import SEED_FILE
 from kvraft.server.bootstrap.replica_builder import NewCluster
 from kvraft.server.bootstrap.running_cluster import JoinedCluster, RemoteCluster
-from kvraft.server.bootstrap.settings import format_cluster
+from kvraft.server.bootstrap.settings import ServerSettings, format_cluster
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
 from kvraft.server.http.response import JSON
 from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError
 from kvraft.server.transport.limits import MAX_PEER_CONNECTIONS
+lazy from kvraft.core.storage import Files
+lazy from kvraft.server.http.connection import HttpConnection
+lazy from kvraft.server.transport.tls import ContextSource
 
-if TYPE_CHECKING:
-    import socket
-
-    from kvraft.core.storage import Files
-    from kvraft.server.bootstrap.settings import ServerSettings
-    from kvraft.server.http.connection import HttpConnection
-    from kvraft.server.transport.tls import ContextSource
-
-    PeerSockets = Sequence[tuple[Sequence[socket.socket], ContextSource | None]]
+type PeerSockets = Sequence[tuple[Sequence[socket.socket], ContextSource | None]]
 
 PROPOSAL_PATH: Final = "/raft/proposal"
 # The pause between polls of the initial members is short, because a first start needs several
@@ -89,7 +83,7 @@ class Proposal(NamedTuple):
     client_urls: list[str]
 
 
-Responses = Mapping[str, Proposal | RemoteCluster | str]
+type Responses = Mapping[str, Proposal | RemoteCluster | str]
 """By name, the response of each initial member, or why there is none."""
 
 

@@ -4,12 +4,11 @@ A replica without ticks and peers only applies committed entries. So the tools s
 that a start would reach, and entries are interpreted in only one place.
 """
 
-from __future__ import annotations
-
 import random
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgpack import unpackb
 
@@ -17,7 +16,7 @@ from kvraft.core.raft.backlog import Backlog, LogReader
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.authorization import RECORD_OPS
-from kvraft.core.replica.replica import ReplicaSettings
+from kvraft.core.replica.replica import Replica, ReplicaSettings
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Request, decode_request, op_of
 from kvraft.core.store.snapshot import APP_STATE_CHUNK, NODES_CHUNK, PAUSE_CHUNK
@@ -26,13 +25,8 @@ from kvraft.errors import StorageError
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.bootstrap import replica_builder
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from kvraft.core.replica.outcomes import MemberInfo
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.storage import Recovered
+lazy from kvraft.core.replica.outcomes import MemberInfo
+lazy from kvraft.core.storage import Recovered
 
 _ELECTION_TICKS: Final = 10  # arbitrary: replay never ticks
 _CONFIG: Final = ReplicaSettings(

@@ -6,8 +6,6 @@ are those of the files, which a restart does not change. Received snapshots are 
 the log has a gap before each of them.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing, suppress
 from typing import Final

@@ -3,28 +3,22 @@
 Each member lists them in the report on its peer port.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from math import isclose
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 from kvraft.errors import drop_tracebacks
 from kvraft.server.bootstrap.limits import BOOTSTRAP_PROBE_S
 from kvraft.server.transport.handshake import HandshakeError
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import ReplicaSettings
-    from kvraft.server.bootstrap.settings import V3Config
+lazy from kvraft.core.replica.replica import ReplicaSettings
+lazy from kvraft.server.bootstrap.settings import V3Config
 
 # The members' quotas may differ by this fraction without a warning. Default quotas are derived from
 # memory limits, which differ slightly even between similar machines.
 QUOTA_TOLERANCE: Final = 0.05
 _QUOTA: Final = "the quota in bytes (--quota-backend-bytes, or derived from the memory limit)"
-
-Peer = TypeVar("Peer")
 
 
 def shared_settings(replica: ReplicaSettings, v3: V3Config) -> dict[str, float]:
@@ -40,7 +34,7 @@ def shared_settings(replica: ReplicaSettings, v3: V3Config) -> dict[str, float]:
     return values
 
 
-async def differences(
+async def differences[Peer](
     own: Mapping[str, float],
     peers: Mapping[Peer, str],
     fetch_report: Callable[[Peer], Awaitable[bytes]],

@@ -9,8 +9,6 @@ Members with different limits keep the same state: a v2 quota is checked before 
 and a v3 command carries the quota of its proposer.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

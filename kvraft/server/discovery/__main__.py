@@ -1,7 +1,5 @@
 """`python -m kvraft.server.discovery`: the service, for when its script is not on the path."""
 
-from __future__ import annotations
-
 from kvraft.server.discovery.main import main
 
 if __name__ == "__main__":

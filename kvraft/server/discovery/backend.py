@@ -4,8 +4,6 @@ The service sends requests on keys and forwards the responses, whether they come
 cluster (`HttpBackend`) or from a member in this process (`embedded.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

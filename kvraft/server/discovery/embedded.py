@@ -4,13 +4,10 @@
 `api/member_connection.py` writes them to a socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
@@ -30,10 +27,8 @@ from kvraft.server.api.params import BadParameters, parse_params, read_content_t
 from kvraft.server.api.service import Service
 from kvraft.server.discovery.backend import BackendRequest, BackendResponse
 from kvraft.server.http.scheduling import LoopBudget
-
-if TYPE_CHECKING:
-    from kvraft.core.store.view import DirectoryView
-    from kvraft.core.store.watch import Watcher
+lazy from kvraft.core.store.view import DirectoryView
+lazy from kvraft.core.store.watch import Watcher
 
 
 class MemberBackend:

@@ -1,7 +1,5 @@
 """Limits of the discovery service, each with its reason."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # Connecting to the backend may take this long. A reachable backend needs only a few round trips.

@@ -1,7 +1,5 @@
 """The port of the discovery service: Host and Origin checks, and the access log."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Final, TextIO

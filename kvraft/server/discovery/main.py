@@ -4,8 +4,6 @@ With `--embedded`, a member in the same process stores the tokens, so that no ot
 needed. Like the server, the process exits by the signal that stopped it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ The routes are those of etcd's discovery service. Paths are normalized as by Go'
 usual services are written in Go.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 from typing import Final, NamedTuple

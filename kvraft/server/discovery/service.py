@@ -5,8 +5,6 @@ redirects (a redirected registration fails) and sends the headers of a watch imm
 client can spoil another's token, tokens and their settings are written only by `/new`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import secrets
@@ -79,7 +77,7 @@ def _bucket_key(address: str) -> str:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
         return address
-    if parsed.version == 4:
+    if isinstance(parsed, ipaddress.IPv4Address):
         return address
     if parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)
@@ -430,6 +428,6 @@ async def _read_multipart_size(request: web.BaseRequest) -> str | None:
     try:
         async with asyncio.timeout(limits.BODY_TIMEOUT_S):
             value = (await request.post()).get("size")
-    except (ValueError, web.HTTPException, AssertionError):
+    except ValueError, web.HTTPException, AssertionError:
         return None
     return value if isinstance(value, str) else None

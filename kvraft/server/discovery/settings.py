@@ -4,8 +4,6 @@ Pure: nothing is printed or started here. `--addr`, `--etcd` and `--host`, with 
 variables and messages, are those of CoreOS's service, so that this one can replace it.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, NoReturn

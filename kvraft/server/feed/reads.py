@@ -7,14 +7,12 @@ at a time, and reads that arrive meanwhile share the next one, at each level of 
 Invariant: a read is completed only by the reply to a request that was sent after it had arrived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvraft.server.feed.protocol import READ_REQUEST
 from kvraft.server.transport.codec import record_header
 
-ReadDone = Callable[[None], None]
+type ReadDone = Callable[[None], None]
 
 
 class SourceReads:

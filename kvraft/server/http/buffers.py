@@ -14,8 +14,6 @@ Invariant: a pool's `used_bytes` is the sum of its open reservations. So a misco
 owner, and cannot reject other clients permanently.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD

@@ -9,8 +9,6 @@ one. Meanwhile later requests queue in `_waiting`, and reading stops when the qu
 input after `_reject_and_close` is ignored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -8,8 +8,6 @@ The framing is Go's: small responses have a Content-Length, larger ones are chun
 section 6).
 """
 
-from __future__ import annotations
-
 from asyncio import Transport
 from collections.abc import Callable
 from enum import IntEnum

@@ -27,8 +27,6 @@ Fields that most clients send, and that hold no secret, are also cached for all 
 new connection needs no `hpack` for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -15,8 +15,6 @@ achieve nothing end the connection.
 Invariant: a handler gets no call after its stream is closed, and `reset` at most once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -16,8 +16,6 @@ one frame each. With a connection window of 30,000 bytes:
 Invariant: a stream that has queued data and a positive window is waiting for its turn.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Iterable

@@ -9,8 +9,6 @@ A frame is a header of nine bytes and a payload. This one ends stream 1 with two
 frames for one write. `http2_flow` decides when data may be sent, and `http2` what a frame means.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from struct import Struct

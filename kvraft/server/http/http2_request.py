@@ -7,11 +7,9 @@ Invariants: an `HttpConnection` receives at most one request, whatever the clien
 As with a real transport, `connection_lost` is called once, and never from within another call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from httptools import HttpResponseParser
 
@@ -19,9 +17,7 @@ from kvraft.server.http.header_blocks import encode_block
 from kvraft.server.http.http2 import Stream
 from kvraft.server.http.http2_frames import INTERNAL_ERROR, PROTOCOL_ERROR
 from kvraft.server.http.response import LAST_CHUNK, OVERLOADED, encode_chunk
-
-if TYPE_CHECKING:
-    from kvraft.server.http.connection import HttpConnection
+lazy from kvraft.server.http.connection import HttpConnection
 
 # A response pauses when its stream has queued more output than this, as it would on a socket.
 HIGH_WATER_BYTES: Final = 64 << 10

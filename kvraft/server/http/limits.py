@@ -1,7 +1,5 @@
 """Limits that several modules of the HTTP server share, each with its reason."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # This limits the total size of a port's requests that are incomplete or wait to be served. With a

@@ -8,8 +8,6 @@ Invariant: on resuming, a connection receives what it has missed, in order: byte
 input, the loss of the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

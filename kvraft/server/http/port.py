@@ -13,8 +13,6 @@ request needs no timer of its own. To serve:
 Invariant: `connections` are exactly those not yet lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from asyncio import AbstractEventLoop

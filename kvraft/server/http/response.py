@@ -4,8 +4,6 @@ Explicit headers come first, sorted by name; then Date, Content-Length, a Conten
 guessed from the body, Connection and Transfer-Encoding.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -5,10 +5,8 @@ receives the exchange and responds through it, immediately or later (etcd-2.3.8.
 16).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import PLAIN_ERROR, TEXT
@@ -19,8 +17,6 @@ TOO_LONG: Final = b"The path has empty or relative segments, and is too long for
 METHOD_NOT_ALLOWED: Final = b"Method Not Allowed\n"
 HTML: Final = b"Content-Type: text/html; charset=utf-8\r\n"
 
-E = TypeVar("E", bound=Exchange)
-
 
 class Route(NamedTuple):
     """A handler and its allowed methods; an empty tuple allows all."""
@@ -29,7 +25,7 @@ class Route(NamedTuple):
     methods: tuple[bytes, ...]
 
 
-class Router(Generic[E]):
+class Router[E: Exchange]:
     """The routes of one port; `E` is the class of its connections."""
 
     __slots__ = ("_exact", "_prefixes")

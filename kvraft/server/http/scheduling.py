@@ -13,8 +13,6 @@ they queue waits for the next one; while jobs are deferred, an iteration is sche
 each connection is sent in the order in which it was given.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, Future, Semaphore
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ spelling of `..` or of a slash reaches another resource than the one that was au
 (etcd-2.3.8.md, section 1, steps 1 and 3).
 """
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_qp
 from collections.abc import Callable

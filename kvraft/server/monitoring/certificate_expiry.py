@@ -1,14 +1,10 @@
 """The metric of certificate expiry, which members, proxies and observers all export."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
-if TYPE_CHECKING:
-    from kvraft.server.bootstrap.certificates import Certificates
+lazy from kvraft.server.bootstrap.certificates import Certificates
 
 
 def certificate_metrics(certificates: Certificates | None) -> Iterator[Metric]:

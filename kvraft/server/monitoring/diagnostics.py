@@ -4,8 +4,6 @@ The counters are read in one event loop iteration. Formatting the metrics takes 
 a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable
@@ -13,23 +11,20 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.progress import ProgressState
+from kvraft.core.replica.replica import Replica
 from kvraft.lib import system
 from kvraft.lib.files import disk_space
 from kvraft.lib.program import logs
-from kvraft.server.monitoring.metrics import DelayCause, DiskSpace
+from kvraft.server.monitoring.metrics import DelayCause, DiskSpace, Metrics
+from kvraft.server.monitoring.peer_stats import PeerStats
 from kvraft.server.monitoring.status import status_of
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
-    from kvraft.server.api.request_metrics import HttpMetrics
-    from kvraft.server.bootstrap.certificates import Certificates
-    from kvraft.server.monitoring.metrics import Metrics
-    from kvraft.server.monitoring.peer_stats import PeerStats
-    from kvraft.server.transport.hub import PeerLinks
+from kvraft.server.transport.hub import PeerLinks
+lazy from kvraft.server.api.request_metrics import HttpMetrics
+lazy from kvraft.server.bootstrap.certificates import Certificates
 
 _PROGRESS_STATE_NAMES = {
     ProgressState.PROBE: "ProgressStateProbe",

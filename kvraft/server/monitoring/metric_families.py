@@ -10,13 +10,11 @@ the original, most families with labels appear only once they have been used.
 shared between the members of one process.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.exposition import generate_latest
@@ -39,23 +37,20 @@ from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.core.replica.renewals import LeaseReply, LeaseRequest
 from kvraft.lib.versions import BUILD, major_minor
-from kvraft.server.api.request_metrics import METHOD_LABELS
+from kvraft.server.api.request_metrics import METHOD_LABELS, HttpMetrics
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
 from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metrics
 from kvraft.server.monitoring.status import status_of
+lazy from kvraft.core.histogram import Histogram
+lazy from kvraft.core.mvcc.store import MvccStore
+lazy from kvraft.core.replica.retention import LogRetention
+lazy from kvraft.core.store.stats import Stats
+lazy from kvraft.server.api.v3_metrics import V3Metrics
+lazy from kvraft.server.bootstrap.certificates import Certificates
+lazy from kvraft.server.monitoring.diagnostics import MemberParts
+lazy from kvraft.server.monitoring.metrics import Metrics
 
-if TYPE_CHECKING:
-    from kvraft.core.histogram import Histogram
-    from kvraft.core.mvcc.store import MvccStore
-    from kvraft.core.replica.retention import LogRetention
-    from kvraft.core.store.stats import Stats
-    from kvraft.server.api.request_metrics import HttpMetrics
-    from kvraft.server.api.v3_metrics import V3Metrics
-    from kvraft.server.bootstrap.certificates import Certificates
-    from kvraft.server.monitoring.diagnostics import MemberParts
-    from kvraft.server.monitoring.metrics import Metrics
-
-_Labels = tuple[str, ...]
+type _Labels = tuple[str, ...]
 _SENT_LABELS: Final = ("sendingType", "remoteID", "msgType")
 
 MESSAGE_NAMES: Final[dict[type[Any], str]] = {

@@ -7,8 +7,6 @@ slow requests and log lines all come from the same events.
 Times are seconds of one monotonic clock, `now_s`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -7,8 +7,6 @@ The latency of a frame is the time to pack it and to give it to the socket, toge
 left with it. etcd 2.3 measures the same.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final

@@ -4,11 +4,9 @@ It passes a few paths on to the client port's handler. It serves `/livez` itself
 is alive while it still waits for its cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.lib.program.logs import logger
 from kvraft.server.api.probes import add_liveness_routes
@@ -16,11 +14,9 @@ from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
 from kvraft.server.http.router import Router
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.guards import Guards
-    from kvraft.server.bootstrap.addresses import SocketsByUrl
-    from kvraft.server.transport.tls import Tls
+lazy from kvraft.lib.http.guards import Guards
+lazy from kvraft.server.bootstrap.addresses import SocketsByUrl
+lazy from kvraft.server.transport.tls import Tls
 
 # This is enough for a few scrapers and probes. It is low because these connections use file
 # descriptors that are reserved for peers and files (`RESERVED_DESCRIPTORS`).

@@ -1,7 +1,5 @@
 """The metrics of memory and connections, which members, proxies and observers all export."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric

@@ -4,14 +4,10 @@ Code outside `kvraft.core` reads this value instead of the attributes of `RaftCo
 are the driver and the feeds of observers, which run for every batch of entries.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.raft.core import Role
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.replica.replica import Replica
 
 _STATE_NAMES: Final = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}
 

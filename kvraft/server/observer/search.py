@@ -1,7 +1,5 @@
 """The order in which an observer tries sources, and the detection of a replaced cluster."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -3,30 +3,29 @@
 Requests that need a member are forwarded by `upstream.py` before they get here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from prometheus_client.core import GaugeMetricFamily
+lazy from prometheus_client.metrics_core import Metric
 
 from kvraft.core.ids import format_id
 from kvraft.core.replica import membership
-from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.outcomes import (
+    Authorizer,
+    ChangeDone,
+    MemberChange,
+    MemberInfo,
+    Unavailable,
+)
 from kvraft.server.monitoring.metric_families import client_port_metrics, grpc_metrics
 from kvraft.server.proxy.metrics import ProxyMetrics
-
-if TYPE_CHECKING:
-    from prometheus_client.metrics_core import Metric
-
-    from kvraft.core.replica.outcomes import Authorizer, ChangeDone, MemberChange, MemberInfo
-    from kvraft.core.store.request import Request
-    from kvraft.core.store.store import Store
-    from kvraft.server.api.request_metrics import HttpMetrics
-    from kvraft.server.api.service import BarrierDone, WriteDone
-    from kvraft.server.bootstrap.certificates import Certificates
-    from kvraft.server.observer.follower import SourceFollower
-    from kvraft.server.observer.replica import ObserverState
+lazy from kvraft.core.store.request import Request
+lazy from kvraft.core.store.store import Store
+lazy from kvraft.server.api.request_metrics import HttpMetrics
+lazy from kvraft.server.api.service import BarrierDone, WriteDone
+lazy from kvraft.server.bootstrap.certificates import Certificates
+lazy from kvraft.server.observer.follower import SourceFollower
+lazy from kvraft.server.observer.replica import ObserverState
 
 _NEEDS_MEMBER = Unavailable(
     "an observer cannot serve this request; send it to a member", definite=True

@@ -1,7 +1,5 @@
 """Forwards the requests of an observer's clients to members, except local reads and watches."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re
@@ -9,21 +7,18 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft.lib.program.background import logged_task
 from kvraft.server.http.response import V3_PREFIXES
-from kvraft.server.proxy.forwarder import SAFE_METHODS, ForwardedRequest
+from kvraft.server.proxy.forwarder import SAFE_METHODS, ForwardedRequest, ProxyContext
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
 from kvraft.server.webui.modes import CLUSTER_PATH
-
-if TYPE_CHECKING:
-    from kvraft.server.http.exchange import Exchange
-    from kvraft.server.observer.follower import SourceFollower
-    from kvraft.server.observer.replica import ObserverState
-    from kvraft.server.proxy.forwarder import ProxyContext
+lazy from kvraft.server.http.exchange import Exchange
+lazy from kvraft.server.observer.follower import SourceFollower
+lazy from kvraft.server.observer.replica import ObserverState
 
 # The response to a forwarded write is held at most this long for the observer to apply the write.
 # A stale source is replaced after just over 3 s, and clients time out after 5 s.

@@ -10,8 +10,6 @@ write succeeds only after a read barrier that began after the member's response,
 it here. Granting or renewing a lease changes no key, so it does not depend on the source.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
@@ -20,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.core.mvcc.errors import (
@@ -39,27 +37,23 @@ from kvraft.lib.net.addresses import host_header
 from kvraft.lib.program.process import report_failure
 from kvraft.server.http.response import NO_GRPC
 from kvraft.server.observer.v3_backend import ObserverBackend
-from kvraft.server.proxy.forwarder import record_failure
+from kvraft.server.proxy.forwarder import ProxyContext, record_failure
 from kvraft.server.proxy.main import RESPONSE_SLACK_MS
 from kvraft.server.proxy.metrics import FAILED_GETTING
 from kvraft.server.v3.api import V3Api
 from kvraft.server.v3.backend import complete
-from kvraft.server.v3.call import Handler, Plan, RequestStream, untyped
+from kvraft.server.v3.call import Call, Handler, Plan, RequestStream, untyped
 from kvraft.server.v3.gateway import BINARY_REQUEST, BINARY_RESPONSE
 from kvraft.server.v3.kv import MAX_PIPELINED_RENEWALS
 from kvraft.server.v3.messages import CampaignRequest
 from kvraft.server.v3.read_only import is_read
 from kvraft.server.v3.routes import ReadServices, Route
-
-if TYPE_CHECKING:
-    from kvraft.lib.http.pool import Pool
-    from kvraft.server.api.client_port import ClientPort
-    from kvraft.server.bootstrap.settings import V3Config
-    from kvraft.server.observer.follower import SourceFollower
-    from kvraft.server.observer.replica import ObserverState
-    from kvraft.server.observer.upstream import ObserverUpstream
-    from kvraft.server.proxy.forwarder import ProxyContext
-    from kvraft.server.v3.call import Call
+lazy from kvraft.lib.http.pool import Pool
+lazy from kvraft.server.api.client_port import ClientPort
+lazy from kvraft.server.bootstrap.settings import V3Config
+lazy from kvraft.server.observer.follower import SourceFollower
+lazy from kvraft.server.observer.replica import ObserverState
+lazy from kvraft.server.observer.upstream import ObserverUpstream
 
 # At most this many calls are forwarded at once, because each takes a connection; others wait.
 # Batches of lease renewals have a separate limit of the same size.
@@ -86,11 +80,11 @@ _REPEATABLE_PATHS: Final = (
     "cluster/member/list",
 )
 
-Request = tuple[object, ...]
+type Request = tuple[object, ...]
 """A decoded request of any method."""
-Batch = dict[asyncio.Future[bytes | Status], "ForwardedCall"]
+type Batch = dict[asyncio.Future[bytes | Status], ForwardedCall]
 """Renewals, each with the future for its encoded response or its error."""
-BatchKey = tuple[Caller | bytes, bool]
+type BatchKey = tuple[Caller | bytes, bool]
 """What the renewals of a batch share: their caller or else their token, and their encoding."""
 
 
@@ -410,5 +404,5 @@ def _error_of(response: Response) -> RpcError:
     try:
         document = json.loads(response.body)
         return RpcError(Code(document["code"]), str(document["message"]))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return RpcError(Code.UNAVAILABLE, f"kvraft: a member responded with HTTP {response.status}")

@@ -3,8 +3,6 @@
 It is compiled only because its base class is.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final

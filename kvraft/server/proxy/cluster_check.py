@@ -4,8 +4,6 @@ Taking an address ends its connections, so only a new connection needs the check
 begin together share one request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -7,8 +7,6 @@ offered during the failure wait, unless a refresh comes first; unresponsive ones
 others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 from typing import Final

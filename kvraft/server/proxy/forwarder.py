@@ -6,8 +6,6 @@ take. A response is relayed as it arrives, and only as fast as the client reads;
 closes the client's connection. A client that disconnects cancels its request.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import lru_cache

@@ -8,8 +8,6 @@ that a pause of this process counts once.
 `PendingResponses` decides when to probe and which requests time out; `HealthChecker` does the I/O.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final

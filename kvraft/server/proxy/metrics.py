@@ -3,12 +3,10 @@
 Counting costs one dictionary lookup; the text is rendered for each scrape.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
@@ -18,10 +16,8 @@ from prometheus_client.registry import Collector
 from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
 from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metrics
-
-if TYPE_CHECKING:
-    from kvraft.server.bootstrap.certificates import Certificates
-    from kvraft.server.http.port import Port
+lazy from kvraft.server.bootstrap.certificates import Certificates
+lazy from kvraft.server.http.port import Port
 
 CONTENT_TYPE: Final = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
 _BUCKET_BOUNDS_S: Final = exponential_buckets(0.0005, 13)

@@ -1,14 +1,10 @@
 """Forwards a stream of the JSON gateway while its client is still sending requests."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.server.http.response import V3_PREFIXES, V3_READ_ONLY_PREFIX, encode_chunk
 from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext
-
-if TYPE_CHECKING:
-    from kvraft.server.http.exchange import Exchange
+lazy from kvraft.server.http.exchange import Exchange
 
 # While there is no connection to a member yet, the proxy tries at this interval to send the rest of
 # the body. Connecting usually takes a few milliseconds.

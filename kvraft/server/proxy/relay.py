@@ -8,19 +8,15 @@ whether to reject writes. A server that does not know these prefaces rejects the
 does another proxy, which rules out loops.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from kvraft.lib.program import logs
 from kvraft.lib.program.background import logged_task
 from kvraft.server.http.http2_frames import PREFACE, READ_ONLY_PREFACE, RELAYED_PREFACE
-
-if TYPE_CHECKING:
-    from kvraft.server.http.port import Port
-    from kvraft.server.proxy.forwarder import ProxyContext
-    from kvraft.server.proxy.health import PendingResponse
+lazy from kvraft.server.http.port import Port
+lazy from kvraft.server.proxy.forwarder import ProxyContext
+lazy from kvraft.server.proxy.health import PendingResponse
 
 # If another endpoint is available, the member is probed often for this long after client input, and
 # one failed probe closes the relay. A client with a lease can then renew it at another member

@@ -7,11 +7,9 @@ chooses and monitors the member. A call keeps its stream id, and its messages ar
 Invariant: each side gets flow control credit only for what the other side has taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from kvraft.lib.grpc_codes import Code
 from kvraft.server.http import http2, http2_flow
@@ -25,10 +23,8 @@ from kvraft.server.http.http2_frames import (
     SETTING,
     frame_header,
 )
-
-if TYPE_CHECKING:
-    from kvraft.server.http.port import Port
-    from kvraft.server.proxy.relay import Relay
+lazy from kvraft.server.http.port import Port
+lazy from kvraft.server.proxy.relay import Relay
 
 # This is the flow control window for a call's responses. The window for its requests is 64 KiB
 # larger, and must not exceed a member's own stream window.

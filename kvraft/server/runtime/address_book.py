@@ -6,16 +6,11 @@ its handshake are used as well, and so are those that a joining member gets from
 wrong hint is harmless, since each handshake names the member that it is meant for.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 from kvraft.lib.net.urls import UrlError, normalize_urls
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from kvraft.core.replica.outcomes import MemberInfo
+lazy from kvraft.core.replica.outcomes import MemberInfo
 
 # Hints (URLs that members report) are kept for at most this many members, far more than a cluster
 # has.

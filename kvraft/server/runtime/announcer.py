@@ -4,11 +4,10 @@ Operators and scripts wait for some of these lines, so their texts are those of 
 announcer compares the replica with the state that it logged last.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
@@ -16,12 +15,9 @@ from kvraft.core.replica import membership
 from kvraft.lib.program.logs import NOTICE, logger
 from kvraft.lib.versions import check_version, major_minor
 from kvraft.server.monitoring.status import RaftStatus, status_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from kvraft.core.replica.outcomes import MemberInfo
-    from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.replica.outcomes import MemberInfo
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.server.bootstrap.running_cluster import log_removal
 
 # A member keeps this many recent elections for the web UI. Older ones remain in its log output.
 MAX_ELECTIONS: Final = 8
@@ -61,9 +57,6 @@ class Announcer:
     def log_removal(self, *, has_diverged: bool = False) -> None:
         """Log, once, that this member has been removed."""
         if not self._removal_logged:
-            # The import is late because few members are ever removed.
-            from kvraft.server.bootstrap.running_cluster import log_removal
-
             self._removal_logged = True
             log_removal(has_diverged=has_diverged)
 

@@ -7,18 +7,17 @@ data directory with new ids, as `etcdctl backup` creates it: it starts only with
 Nothing here takes a lock or modifies its source.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvraft.core.auth.model import without_passwords
 from kvraft.core.raft.entry import SnapshotMeta
-from kvraft.core.storage import Files, Identity, Storage, datadir_status
+from kvraft.core.replica.replica import Replica
+from kvraft.core.storage import Files, Identity, Recovered, Storage, datadir_status
 from kvraft.core.storage.backups import SUFFIX, BackupEncoder, BackupInfo
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.errors import CorruptSnapshot
@@ -33,18 +32,12 @@ from kvraft.server.bootstrap.replay import (
     last_index,
     replay,
 )
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.storage import Recovered
-    from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
-    from kvraft.lib.output_file import OutputFile
+lazy from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
+lazy from kvraft.lib.output_file import OutputFile
 
 PROGRAM: Final = "kvraft"
 _READ_ATTEMPTS: Final = 4
 _RETRY_PAUSE_S: Final = 0.1
-
-T = TypeVar("T")
 
 
 def backup_info(identity: Identity, replica: Replica, unix_s: int) -> BackupInfo:
@@ -85,9 +78,6 @@ class OnlineBackup:
 
     def as_etcd_snapshot(self, omitted: str = "") -> EtcdSnapshot:
         """Return this state in etcd's format, instead of `parts`. `omitted` says what it lacks."""
-        # The import is late because it loads the modules of v3.
-        from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
-
         return EtcdSnapshot(self._info, self._view, omitted)
 
     def on_evict(self, abort: Callable[[], None]) -> None:
@@ -158,7 +148,7 @@ def mark_incomplete(files: PosixFiles, data_dir: str) -> Iterator[None]:
         make_dirs(files, paths.data)
     try:
         yield
-    except (Corrupt, ForeignData):
+    except Corrupt, ForeignData:
         with suppress(OSError):
             if not was_marked and not files.exists(paths.lock):
                 files.remove(paths.marker)
@@ -209,7 +199,7 @@ def backup_directory(
     return identity
 
 
-def retry_on_corruption(attempt: Callable[[], T]) -> T:
+def retry_on_corruption[T](attempt: Callable[[], T]) -> T:
     """Retry a read of files that a running member may be replacing, until an error repeats."""
     last = ""
     for number in range(_READ_ATTEMPTS):

@@ -7,13 +7,11 @@ also measures the round trip.
 Nothing here blocks the event loop: the descriptors are counted in a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.replica import limits as replica_limits
@@ -23,12 +21,9 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import count_descriptors
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap.peer_documents import fetch
-from kvraft.server.monitoring.metrics import Probe
+from kvraft.server.monitoring.metrics import Metrics, Probe
 from kvraft.server.transport.handshake import HandshakeError
-
-if TYPE_CHECKING:
-    from kvraft.server.monitoring.metrics import Metrics
-    from kvraft.server.transport.hub import PeerHub
+lazy from kvraft.server.transport.hub import PeerHub
 
 # Open descriptors are counted at this interval, as in etcd 2.3.
 DESCRIPTORS_REFRESH_S: Final = 5
@@ -134,8 +129,8 @@ class ClockProbe:
             ended = self._wall_clock()
             remote_time = datetime.fromisoformat(json.loads(found.body)["Now"])
             difference_s = ahead_s(remote_time, began, ended, took_s)
-        except (HandshakeError, OSError):
+        except HandshakeError, OSError:
             return None
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             return None  # not the response of a member
         return Probe(took_s, difference_s)

@@ -12,8 +12,6 @@ faster members stops replying, one read waits for `HOLD_S`, and another member t
 Invariant: the frames to each member stay in order.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable, Sequence
 from time import monotonic

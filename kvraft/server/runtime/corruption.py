@@ -10,18 +10,17 @@ between. An application's state machine computes its own, if it has the method `
 accepts a verdict only from the leader of the current term.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Set
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.replica.digests import (
     STORE_DIGEST_BYTES,
+    CheckFrame,
     CheckReport,
     CheckVerdict,
     DigestComparison,
@@ -35,16 +34,11 @@ from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.program.process import fatal_errors, report_failure
 from kvraft.server.monitoring.status import status_of
 from kvraft.server.runtime.frames import CHECK_DIGEST_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Set
-
-    from kvraft.core.replica.digests import CheckFrame
-    from kvraft.core.replica.outcomes import MemberInfo
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.store.snapshot import SnapshotView
-    from kvraft.core.store.store import Store
-    from kvraft.server.monitoring.metrics import Metrics
+lazy from kvraft.core.replica.outcomes import MemberInfo
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.store.snapshot import SnapshotView
+lazy from kvraft.core.store.store import Store
+lazy from kvraft.server.monitoring.metrics import Metrics
 
 # Computing a digest pauses this long after each snapshot chunk. A chunk takes about 1 ms, so the
 # digest uses about a fifth of the event loop's time.

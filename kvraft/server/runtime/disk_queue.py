@@ -4,8 +4,6 @@ Jobs run one at a time in the order of submission, and never within `submit`: th
 its event loop iteration first.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -65,7 +63,7 @@ class DiskQueue:
         return future
 
 
-MakeQueue = Callable[["asyncio.AbstractEventLoop", str], DiskQueue]
+type MakeQueue = Callable[[asyncio.AbstractEventLoop, str], DiskQueue]
 """Creates a disk queue from an event loop and a thread name."""
 
 

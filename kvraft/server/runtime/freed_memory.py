@@ -4,19 +4,15 @@ A store of a steady size reuses what it frees, so it is left alone. `lifecycle.p
 members and observers; an application that embeds a member keeps control of its own heap.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.store.repack import repack_values
 from kvraft.lib.program import memory
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.store.store import Store
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.store.store import Store
 
 # Memory is returned only once this much was freed. Less is not worth a pass over the heap.
 MIN_FREED_BYTES: Final = 8_000_000

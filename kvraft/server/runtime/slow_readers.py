@@ -11,16 +11,12 @@ Beyond the limit, the reader that keeps most is disconnected. Normally the limit
 single reader finishes, however slow it is.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.store.snapshot import SnapshotView
 from kvraft.lib.program.logs import logger
-
-if TYPE_CHECKING:
-    from kvraft.core.store.store import Store
-    from kvraft.core.store.view import FrozenTree
+lazy from kvraft.core.store.store import Store
+lazy from kvraft.core.store.view import FrozenTree
 
 # Readers may keep this much old data even with a tiny quota. Freeing less would not justify
 # disconnecting a reader.

@@ -8,10 +8,8 @@ v2 requests wait as after a start, and v3 calls fail with UNAVAILABLE. An embedd
 does this, because its application reads the store directly.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
@@ -21,12 +19,10 @@ from kvraft.errors import Corrupt, StorageError
 from kvraft.lib.program import memory
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.server.transport.snapshot import read_chunks
-
-if TYPE_CHECKING:
-    from kvraft.core.raft.entry import SnapshotMeta
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.storage import Storage
-    from kvraft.server.runtime.disk_queue import DiskQueue
+lazy from kvraft.core.raft.entry import SnapshotMeta
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.storage import Storage
+lazy from kvraft.server.runtime.disk_queue import DiskQueue
 
 # An incoming snapshot is assumed not to fit beside the store once this share of the memory limit is
 # in use. The rest is a reserve, because a large directory's hash table grows in one step.

@@ -4,13 +4,10 @@
 clean up. mypyc miscompiles such code, so this module is never compiled.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING
 
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
@@ -25,13 +22,11 @@ from kvraft.server.runtime.snapshot_loader import SnapshotLoader, free_replaced
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import acknowledge_snapshot, read_chunks, read_snapshot_parts
-
-if TYPE_CHECKING:
-    from kvraft.core.raft.entry import SnapshotMeta
-    from kvraft.core.storage import Storage
-    from kvraft.core.storage.datadir import SnapshotWriter
-    from kvraft.server.runtime.disk_queue import DiskQueue, MakeQueue
-    from kvraft.server.transport.hub import PeerLinks
+lazy from kvraft.core.raft.entry import SnapshotMeta
+lazy from kvraft.core.storage import Storage
+lazy from kvraft.core.storage.datadir import SnapshotWriter
+lazy from kvraft.server.runtime.disk_queue import DiskQueue, MakeQueue
+lazy from kvraft.server.transport.hub import PeerLinks
 
 _log = logger("etcdserver")
 

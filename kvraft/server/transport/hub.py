@@ -4,8 +4,6 @@ Links may lose frames, and report the losses that they detect, but never reorder
 frames. The consensus core expects loss and retransmits. `memory` has links within one process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol

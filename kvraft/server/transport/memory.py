@@ -10,18 +10,14 @@ Blocking links in one or both directions makes a partition. Invariant: between t
 is reordered or duplicated.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from kvraft.core.raft.message import Append, InstallSnapshot
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import HandshakeError
-
-if TYPE_CHECKING:
-    from kvraft.server.transport.codec import Frame
+lazy from kvraft.server.transport.codec import Frame
 
 # The backlog limit and the metrics count this many bytes per frame, plus the data of its entries.
 FRAME_BYTES = 64
@@ -187,7 +183,7 @@ class MemoryLinks:
 
     async def _snapshot_parts(
         self, port: MemoryPort, message: InstallSnapshot, chunks: AsyncIterator[bytes]
-    ) -> AsyncGenerator[InstallSnapshot | bytes, None]:
+    ) -> AsyncGenerator[InstallSnapshot | bytes]:
         yield message
         async for chunk in chunks:
             if self._closed or self._network.reachable_port(self._own_id, message.to) is not port:

@@ -5,11 +5,10 @@ The receiver responds with one byte once the snapshot is durable. Neither side h
 chunks in memory, or blocks its event loop for longer than one chunk takes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from urllib.parse import SplitResult
 
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.lib import limits as shared_limits
@@ -17,21 +16,24 @@ from kvraft.lib import system
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.server.transport import limits
-from kvraft.server.transport.codec import MalformedFrame, RecordDecoder, decode_frame, record_header
+from kvraft.server.transport.codec import (
+    Frame,
+    FrameEncoder,
+    FromWire,
+    MalformedFrame,
+    RecordDecoder,
+    decode_frame,
+    record_header,
+)
 from kvraft.server.transport.handshake import (
     SNAPSHOT_PATH,
     HandshakeError,
+    Hello,
     read_upgrade_response,
     upgrade_request,
 )
 from kvraft.server.transport.peer import context_for, dial_timeout_s
-
-if TYPE_CHECKING:
-    from urllib.parse import SplitResult
-
-    from kvraft.server.transport.codec import Frame, FrameEncoder, FromWire
-    from kvraft.server.transport.handshake import Hello
-    from kvraft.server.transport.tls import ContextSource
+lazy from kvraft.server.transport.tls import ContextSource
 
 _ACK = b"\x01"
 _READ_BYTES = 256 << 10

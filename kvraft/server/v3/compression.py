@@ -1,7 +1,5 @@
 """Decompresses gRPC requests. Responses are never compressed, which every client accepts."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

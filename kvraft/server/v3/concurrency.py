@@ -14,11 +14,9 @@ member with the same lease. So, unlike in etcd, every call writes the key, and d
 that write is still the last.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.mvcc import messages, validation
 from kvraft.core.mvcc.auth import ROOT
@@ -53,12 +51,10 @@ from kvraft.server.v3.messages import (
     ProclaimRequest,
     UnlockRequest,
 )
-
-if TYPE_CHECKING:
-    from kvraft.server.v3.backend import Backend
-    from kvraft.server.v3.call import Call, RequestStream
-    from kvraft.server.v3.kv import KvReads, KvWrites
-    from kvraft.server.v3.watch import WatchService
+lazy from kvraft.server.v3.backend import Backend
+lazy from kvraft.server.v3.call import Call, RequestStream
+lazy from kvraft.server.v3.kv import KvReads, KvWrites
+lazy from kvraft.server.v3.watch import WatchService
 
 # As in etcd, a call that names no lease gets a new lease with this TTL.
 DEFAULT_TTL_S: Final = 60
@@ -191,7 +187,7 @@ class Contenders:
                     return header, LeaderKey(request.name, key, own.create_revision, lease)
                 else:
                     return await self._take_back(call, request.name, own, touch)
-        except (RpcError, asyncio.CancelledError):
+        except RpcError, asyncio.CancelledError:
             if may_withdraw:
                 self._withdraw(own)
             raise

@@ -5,8 +5,6 @@ one line and one chunk each, which some clients rely on. Observers forward calls
 encoding.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """gRPC over one HTTP/2 stream: length-prefixed messages, then the status in the trailers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

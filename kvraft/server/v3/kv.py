@@ -1,7 +1,5 @@
 """The KV and Lease services. Writes go through the log, and lease renewals to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets

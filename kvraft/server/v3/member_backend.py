@@ -1,7 +1,5 @@
 """The v3 API's view of a member, which can propose commands to the log. Methods raise RpcError."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial
@@ -29,7 +27,7 @@ if TYPE_CHECKING:
 # through the log only once per this share of its TTL, not on every call.
 TOKEN_SLACK: Final = 0.1
 
-Outcome = Applied | Unavailable
+type Outcome = Applied | Unavailable
 """What became of a proposed command; see `response_of`."""
 
 

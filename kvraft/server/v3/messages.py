@@ -1,7 +1,5 @@
 """The messages of the v3 API that the key space does not need; see `core.mvcc.messages`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, NamedTuple
 

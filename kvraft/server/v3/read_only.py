@@ -1,7 +1,5 @@
 """Which calls change nothing: a read-only proxy permits only them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvraft.core.mvcc import validation

@@ -4,15 +4,13 @@ A route's `read` handler needs only a store, so observers run it too. Its `membe
 member; observers forward such calls. A route with both, such as Txn, is a read for some requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.lib.protobuf import M, Message
+from kvraft.lib.protobuf import Message
 from kvraft.server.v3 import messages
 from kvraft.server.v3.auth import AuthReads, AuthWrites, ChangeRequest
 from kvraft.server.v3.call import Handler, RequestStream, untyped
@@ -22,11 +20,9 @@ from kvraft.server.v3.kv import KvReads, KvWrites
 from kvraft.server.v3.maintenance import MaintenanceReads, MemberMaintenance
 from kvraft.server.v3.snapshot import SnapshotService, reject_at_observer
 from kvraft.server.v3.watch import WatchService
-
-if TYPE_CHECKING:
-    from kvraft.server.api.client_port import ClientPort
-    from kvraft.server.v3.backend import Backend
-    from kvraft.server.v3.member_backend import MemberBackend
+lazy from kvraft.server.api.client_port import ClientPort
+lazy from kvraft.server.v3.backend import Backend
+lazy from kvraft.server.v3.member_backend import MemberBackend
 
 
 class ReadServices:
@@ -76,7 +72,7 @@ class Route(NamedTuple):
         return self.name in (MAINTENANCE + "Status", CLUSTER + "MemberList")
 
 
-def _unary(
+def _unary[M: Message](
     name: str,
     paths: str,
     request: type[M],
@@ -98,7 +94,7 @@ def _unary(
     )
 
 
-def _stream(
+def _stream[M: Message](
     name: str,
     paths: str,
     request: type[M],

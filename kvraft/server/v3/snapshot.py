@@ -5,11 +5,9 @@ would. It shares the limit on concurrent backups. Every member serves it, also a
 it needs no quorum, but with a leader it has all writes that were acknowledged before the call.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from time import perf_counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import finish
@@ -20,12 +18,10 @@ from kvraft.server.api.backup import BUSY, BackupSlots, has_v2_users
 from kvraft.server.v3.administrators import authorize_administrator
 from kvraft.server.v3.backend import message_prefix
 from kvraft.server.v3.messages import SnapshotResponse
-
-if TYPE_CHECKING:
-    from kvraft.core.mvcc.messages import EmptyRequest
-    from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
-    from kvraft.server.v3.call import Call, RequestStream
-    from kvraft.server.v3.member_backend import MemberBackend
+lazy from kvraft.core.mvcc.messages import EmptyRequest
+lazy from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
+lazy from kvraft.server.v3.call import Call, RequestStream
+lazy from kvraft.server.v3.member_backend import MemberBackend
 
 _EVICTED: Final = "kvraft: the snapshot was read too slowly, and kept too much old data; try again"
 _OBSERVER: Final = (

@@ -7,8 +7,6 @@ Invariants: one dispatch runs at a time; a session is used by its task, or by it
 task waits; no event is sent under permissions that have changed without a new check.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The values of `--ui`, and what a proxy needs to apply them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 OFF: Final = "off"

@@ -4,11 +4,11 @@ Clients other than browsers still get a 404 at `/`. If the UI is read-only, the 
 reject its writes. They recognize it by its Referer, so other clients are not restricted.
 """
 
-from __future__ import annotations
-
 import json
 from functools import cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from importlib.resources import files
+lazy from urllib.parse import parse_qs
 
 from kvraft.core.auth.model import User
 from kvraft.core.auth.permission import below
@@ -23,11 +23,10 @@ from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import HTML, NOT_FOUND
 from kvraft.server.webui.modes import CLUSTER_PATH, ENTRY_PATHS, OFF, READ, READ_ONLY_HEADER
-
-if TYPE_CHECKING:
-    from kvraft.server.running_member import RunningMember
-    from kvraft.server.v3.api import V3Api
-    from kvraft.server.webui.cluster import ClusterStatus
+lazy from kvraft.server.running_member import RunningMember
+lazy from kvraft.server.v3.api import V3Api
+lazy from kvraft.server.webui.cluster import ClusterStatus
+lazy from kvraft.server.webui.v3 import METHODS
 
 # A listing or a search returns at most this many names. They take about 20 MB, and a browser sorts
 # them in 0.5 s.
@@ -92,8 +91,6 @@ class MemberRoutes:
             await self._status.stop()
 
     def _load_status(self) -> ClusterStatus:
-        from kvraft.server.webui.cluster import ClusterStatus
-
         self._status = self._status or ClusterStatus(self._running)
         return self._status
 
@@ -106,8 +103,6 @@ class MemberRoutes:
 
 
 def _serve_v3(api: V3Api, exchange: MemberConnection) -> None:
-    from kvraft.server.webui.v3 import METHODS
-
     api.serve_gateway(METHODS, exchange)
 
 
@@ -172,8 +167,6 @@ class WebUiRoutes:
 
 def _parse_name_query(query: bytes) -> NameQuery:
     """Parse the query of a request for names. Raises ValueError."""
-    from urllib.parse import parse_qs
-
     # Given bytes, `parse_qs` accepts only ASCII. Latin-1 preserves every byte.
     fields = parse_qs(query.decode("latin-1"), encoding="latin-1", max_num_fields=MAX_FIELDS)
     given = {name.encode("latin-1"): values[0].encode("latin-1") for name, values in fields.items()}
@@ -197,6 +190,4 @@ def _parse_name_query(query: bytes) -> NameQuery:
 @cache
 def _load_files() -> dict[str, bytes]:
     """Load all files of the web UI; they are few and small."""
-    from importlib.resources import files  # imported late, for a quick start
-
     return {entry.name: entry.read_bytes() for entry in (files(__package__) / "files").iterdir()}

@@ -4,8 +4,6 @@ They are methods of the JSON gateway, so they have its tokens, limits and errors
 64-bit integers are strings, and each byte of a key or value is one character (Latin-1).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from bisect import bisect_left, bisect_right
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.index import MOD_REVISION, PAGE_KEYS, prefix_end
@@ -26,9 +24,7 @@ from kvraft.lib.system import loops
 from kvraft.server.v3.call import Call, Method, untyped
 from kvraft.server.v3.member_backend import MemberBackend
 from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
-
-if TYPE_CHECKING:
-    from kvraft.core.mvcc.keyspace import KeySpace
+lazy from kvraft.core.mvcc.keyspace import KeySpace
 
 # A listing ends once it exceeds this size, which leaves room for MAX_NAMES rows of 160 bytes.
 MAX_LISTING_BYTES: Final = 32 << 20

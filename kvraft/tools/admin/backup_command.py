@@ -1,7 +1,5 @@
 """The command `kvraft backup`: its flags, and the choice of source and format."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import os
@@ -11,11 +9,11 @@ import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.client import options
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles
+from kvraft.core.storage import Identity, PosixFiles
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.store import Store
 from kvraft.errors import ForeignData
@@ -51,10 +49,8 @@ from kvraft.tools.admin.download import (
 )
 from kvraft.tools.admin.entry_times import Cutoff
 from kvraft.tools.admin.retained_log import RetainedLog
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.storage import Identity
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.tools.admin import etcd_export
 
 _MIB: Final = 1 << 20
 # Hints: a substring of the error, the remedy, and the flags that apply it.
@@ -293,9 +289,6 @@ def _export(
     report: Callable[[str], None],
     omissions: Sequence[str] = (),
 ) -> None:
-    # This import is deferred because it loads the modules of v3.
-    from kvraft.tools.admin import etcd_export
-
     with progress_line() as progress:
         etcd_export.export(store, info, output, progress, ", and ".join(omissions))
     revision = "no v3 data" if store.v3 is None else f"v3 revision {store.v3.keyspace.revision}"

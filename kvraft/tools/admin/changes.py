@@ -6,8 +6,6 @@ failed request yields nothing, and a deletion yields the keys that it really rem
 Invariant: nothing is read from the values of auth records, from password hashes or from tokens.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys
@@ -15,7 +13,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.auth.model import ROLES, USERS
 from kvraft.core.ids import format_id
@@ -30,12 +28,10 @@ from kvraft.server.bootstrap.replay import apply_next
 from kvraft.server.runtime.backup import retry_on_corruption
 from kvraft.tools.admin.entry_times import Batch, Cutoff, Moment, Stamp, format_span, format_time
 from kvraft.tools.admin.retained_log import RetainedLog
-
-if TYPE_CHECKING:
-    from kvraft.core.mvcc.store import MvccStore
-    from kvraft.core.replica.replica import Replica
-    from kvraft.core.storage import Files
-    from kvraft.core.store.event import Event
+lazy from kvraft.core.mvcc.store import MvccStore
+lazy from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.storage import Files
+lazy from kvraft.core.store.event import Event
 
 # Deletions that are further apart than this count as separate runs; see `_Deletions`. The limit is
 # long enough that commands typed by hand stay in one run.

@@ -1,15 +1,14 @@
 """What the operators' commands share: usage errors, connection flags, output and progress."""
 
-from __future__ import annotations
-
 import argparse
 import getpass
 import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 from urllib.parse import urlsplit
+lazy import ssl
 
 from kvraft.client import options
 from kvraft.client.requests import url_list
@@ -23,11 +22,8 @@ from kvraft.lib.net.tls import command_context
 from kvraft.lib.quoting import without_credentials
 from kvraft.tools.admin.download import DownloadFailed
 from kvraft.tools.admin.entry_times import Moment, parse_moment
-
-if TYPE_CHECKING:
-    import ssl
-
-    from kvraft.tools.admin.etcd_import import Imported
+lazy from kvraft.tools.admin import etcd_database, etcd_import
+lazy from kvraft.tools.admin.etcd_import import Imported
 
 # kvraftctl's flags, with the other names under which these commands accept them.
 CONNECTION_FLAGS: Final = (
@@ -104,8 +100,6 @@ def is_etcd_database(path: str) -> bool:
     try:
         open_state(PosixFiles(), path).close()
     except ForeignData:
-        from kvraft.tools.admin import etcd_database  # only etcd's data needs it
-
         return etcd_database.is_database(path)
     return False
 
@@ -118,8 +112,6 @@ def read_etcd(
     ttl: str = "left",
 ) -> Imported:
     """Read a data directory or a database of etcd. Raises Corrupt or ForeignData."""
-    from kvraft.tools.admin import etcd_import  # only etcd's data needs it
-
     if PosixFiles().is_dir(path):
         return etcd_import.read(path, wal_dir, progress, committed_only, ttl)
     return etcd_import.read_file(path, progress)

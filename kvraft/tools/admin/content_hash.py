@@ -7,18 +7,13 @@ a TTL leaves its directories behind.
 Operators compare the hashes of different releases, so the encoding must not change.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from hashlib import blake2b, sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.store.node import Directory, File
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from kvraft.core.mvcc.keyspace import KeySpace
-    from kvraft.core.store.store import Store
+lazy from kvraft.core.mvcc.keyspace import KeySpace
+lazy from kvraft.core.store.store import Store
 
 # v3 keys are read in groups of at most this size, which does not affect the hash.
 _GROUP_KEYS: Final = 1024

@@ -3,8 +3,6 @@
 The backup is verified while it is written, so success means a complete backup even in a pipe.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math
@@ -13,7 +11,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, nullcontext
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from kvraft.core.storage.backups import BackupInfo, open_state
@@ -28,15 +26,13 @@ from kvraft.lib.http.message import (
 )
 from kvraft.lib.net.addresses import path_prefix
 from kvraft.lib.quoting import without_credentials
-
-if TYPE_CHECKING:
-    from kvraft.lib.output_file import OutputFile, Write
+lazy from kvraft.lib.output_file import OutputFile, Write
 
 # The timeout for each read of a response body, and the default of --timeout.
 # A member that sends nothing for this long is unlikely to resume.
 BACKUP_READ_TIMEOUT_S: Final = 60
 
-Progress = Callable[[int, float], None]
+type Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""
 
 # A member sets these response headers if it has left something out of the backup.
@@ -179,7 +175,7 @@ class _TeeReader:
 def _describe_error_response(status: int, body: bytes, user: str) -> str:
     try:
         text = str(json.loads(body)["message"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         text = body.decode("utf-8", "replace").strip()[:200]
     if status == 401 and user:
         return (

@@ -6,8 +6,6 @@ later. Stored logs may have stamps without a wall clock. Of the entries after th
 that they lie between two stamps.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Iterator
@@ -26,7 +24,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
 _STAMP_INTERVAL: Final = timedelta(milliseconds=WALL_STAMP_INTERVAL_MS)
 
-Moment = int | datetime
+type Moment = int | datetime
 """The argument of --since and --until: a raft index, or a time."""
 
 

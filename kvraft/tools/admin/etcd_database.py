@@ -5,8 +5,6 @@ Invariants: the file is only read; the result is one transaction's state, even w
 is valid input for a member; corruption raises Corrupt with its offset.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -27,7 +25,7 @@ from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib import protobuf
 from kvraft.lib.go import bbolt
 from kvraft.lib.go.bbolt import FormatError, Item
-from kvraft.lib.protobuf import DecodeError, M
+from kvraft.lib.protobuf import DecodeError, Message
 from kvraft.lib.quoting import one_line
 from kvraft.tools.admin.etcd_files import Progress
 
@@ -389,7 +387,7 @@ def _integer(bucket: dict[bytes, Item], name: bytes, size: int) -> int:
     return number
 
 
-def _decode(message: type[M], offset: int, data: bytes) -> M:
+def _decode[M: Message](message: type[M], offset: int, data: bytes) -> M:
     try:
         return protobuf.decode(message, data, _MAX_FIELDS)
     except DecodeError as error:

@@ -1,19 +1,14 @@
 """Writes a store in the format of `etcdctl snapshot save`, for `kvraft backup --format etcd`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import closing
-from typing import TYPE_CHECKING
 
 from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
 from kvraft.server.api.backup import has_v2_users
-
-if TYPE_CHECKING:
-    from kvraft.core.storage.backups import BackupInfo
-    from kvraft.core.store.store import Store
-    from kvraft.lib.output_file import OutputFile
+lazy from kvraft.core.storage.backups import BackupInfo
+lazy from kvraft.core.store.store import Store
+lazy from kvraft.lib.output_file import OutputFile
 
 
 def export(

@@ -4,8 +4,6 @@
 and snapshot that is returned has a correct checksum; corruption raises Corrupt.
 """
 
-from __future__ import annotations
-
 import fcntl
 import re
 from collections.abc import Callable, Iterator
@@ -18,7 +16,7 @@ import google_crc32c
 from kvraft.core.storage.record import MAGIC
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib import protobuf
-from kvraft.lib.protobuf import DecodeError, Field, M
+from kvraft.lib.protobuf import DecodeError, Field, Message
 
 ADVICE: Final = "nothing was changed; use the data directory of another etcd member, or a copy"
 # The limit on fields in a message that `decode` reads. The largest, a v2 request, has 17 fields.
@@ -32,7 +30,7 @@ _RECORD_HEAD: Final = re.compile(rb"(?s)\x08.\x10[\x80-\xff]{0,4}.\x1a([\x80-\xf
 _FRAME_KIND: Final = re.compile(rb"\x08(?<=\0\0\0[\0\x80-\x87]\x08)([\2\3])\x10")
 _crc32c: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 Uint64 = Annotated[int, Field(unsigned=True)]
 
 
@@ -110,7 +108,7 @@ class Log:
         return self.entries[-1] if self.entries else self.start
 
 
-def decode(message: type[M], data: bytes) -> M:
+def decode[M: Message](message: type[M], data: bytes) -> M:
     return protobuf.decode(message, data, _MAX_FIELDS)
 
 

@@ -6,12 +6,12 @@ authorized and executed again, by kvraft's own code, but with etcd's rules where
 Invariant: the result depends on the entries alone, so all members restore the same state.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple
+
+lazy import bcrypt
 
 from kvraft.core.mvcc import errors, messages
 from kvraft.core.mvcc.auth import Role
@@ -316,9 +316,6 @@ class V3Replay:
                 return base64.b64decode(request.hashed_password, validate=True).decode()
             except ValueError:
                 raise RpcError(*errors.AUTH_FAILED) from None
-        # This import is deferred because only logs from before etcd 3.5 have plain passwords.
-        import bcrypt
-
         # Derive the salt from the request, because all members must restore the same hash.
         seed = f"{header.id} {request.name}".encode()
         salt = base64.b64encode(hashlib.sha256(seed).digest()[:_SALT_BYTES]).rstrip(b"=")

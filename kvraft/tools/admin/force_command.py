@@ -1,13 +1,11 @@
 """The command `kvraft force-new-cluster`, which changes a stopped member's log once, and exits."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import Storage
@@ -17,9 +15,11 @@ from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import last_index, latest_members
 from kvraft.tools.admin import member_files
 from kvraft.tools.admin.cli import fail, new_parser, print_error, print_line, run_reporting_errors
-
-if TYPE_CHECKING:
-    from kvraft.core.store.store import Store
+lazy from kvraft.core.store.store import Store
+lazy from kvraft.server.bootstrap import force_new_cluster as forcing
+lazy from kvraft.server.bootstrap.initial_state import load_data
+lazy from kvraft.server.runtime.backup import open_directory
+lazy from kvraft.server.transport.tls import Tls
 
 _HELP: Final = """\
 Make a stopped member the only member of its cluster, after the quorum is permanently lost. Keys and
@@ -64,12 +64,6 @@ def force_new_cluster(argv: list[str]) -> int:
 
 
 def _force(settings: server_settings.ServerSettings) -> int:
-    # The other commands do not need the server's network code.
-    from kvraft.server.bootstrap import force_new_cluster as forcing
-    from kvraft.server.bootstrap.initial_state import load_data
-    from kvraft.server.runtime.backup import open_directory
-    from kvraft.server.transport.tls import Tls
-
     files, paths = (
         member_files.files_for(settings.data_dir),
         Paths.of(settings.data_dir, settings.wal_dir),

@@ -3,8 +3,6 @@
 These commands usually run as root, beside a service that has its own user and settings file.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re
@@ -13,10 +11,11 @@ import sys
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import chain, count
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import argparse
 
 from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
-from kvraft.core.storage import PosixFiles, Storage, recover, wal
+from kvraft.core.storage import Identity, PosixFiles, Storage, recover, wal
 from kvraft.core.storage.datadir import Paths, recovered
 from kvraft.errors import KvraftError, Locked
 from kvraft.lib.files import disk_errors, make_dirs, read_at_most, write_all
@@ -26,11 +25,7 @@ from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.process_kind import REPLACED_PREFIX, find_held_lock
 from kvraft.server.bootstrap.replica_builder import evicted_configs
 from kvraft.tools.admin.cli import print_error
-
-if TYPE_CHECKING:
-    import argparse
-
-    from kvraft.core.storage import Identity
+lazy from kvraft.layers.fleet.process.command_line import read_environment_file
 
 # Settings take far less space than this. The limit guards against a mistaken path.
 MAX_ENV_FILE_BYTES: Final = 1 << 20
@@ -54,8 +49,6 @@ class WrongDirectory(KvraftError):
 
 def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
     """Read variables as systemd's EnvironmentFile= does; an unusable file is a usage error."""
-    from kvraft.layers.fleet.process.command_line import read_environment_file  # rarely needed
-
     try:
         data = read_at_most(path, MAX_ENV_FILE_BYTES + 1)
     except OSError as error:

@@ -6,13 +6,11 @@ locked or written. A running member may purge a file at any moment, which raises
 use `retry_on_corruption`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.raft.entry import NO_STATE, Entry, HardState
 from kvraft.core.storage import Files, Recovered, datadir_status, recover, snapshots, wal
@@ -37,9 +35,7 @@ from kvraft.tools.admin.entry_times import (
     format_time,
     is_stamp,
 )
-
-if TYPE_CHECKING:
-    from kvraft.core.replica.replica import Replica
+lazy from kvraft.core.replica.replica import Replica
 
 # One call of `Store.reclaim` frees at most this many removed v2 nodes.
 # The value matters little, because the call is repeated until nothing is left.

@@ -4,24 +4,23 @@ Invariant: the result depends on the backup and the password alone. Each member 
 and all must arrive at the same state, so the salt is derived from the backup instead of random.
 """
 
-from __future__ import annotations
-
 import getpass
 import sys
 from base64 import b64encode
 from collections.abc import Generator
 from contextlib import closing
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy import bcrypt
 
 from kvraft.core.auth import model
 from kvraft.core.store.snapshot import with_records
 from kvraft.errors import KvraftError
 from kvraft.lib.files import read_at_most
 from kvraft.server.api.password import BCRYPT_COST, MAX_PASSWORD_BYTES
-
-if TYPE_CHECKING:
-    from kvraft.tools.admin.new_cluster import VerifiedBackup
+lazy from kvraft.core.mvcc import messages
+lazy from kvraft.tools.admin.new_cluster import VerifiedBackup
 
 HELP: Final = "set root's password to the line in this file; - prompts, or reads standard input"
 # A password takes far less space than this. The limit guards against a mistaken path.
@@ -93,8 +92,6 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
         changed[record] = model.user_record_json(v2_user._replace(password=password_hash))
         apis.append("v2")
     if backup.v3 is not None and model.ROOT in backup.v3.auth.users:
-        from kvraft.core.mvcc import messages  # only data with v3 loads it
-
         change = messages.AuthChange(messages.USER_CHANGE_PASSWORD, model.ROOT, "", password_hash)
         backup.v3.auth.change(change)
         apis.append("v3")
@@ -104,7 +101,7 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
             " and then run `kvraftctl auth setup`"
         )
 
-    def chunks() -> Generator[bytes, None, None]:
+    def chunks() -> Generator[bytes]:
         with closing(backup.chunks()) as source:
             yield from with_records(source, lambda records: records | changed)
 
@@ -115,9 +112,6 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
 
 def _hash(password: bytes, digest: bytes) -> str:
     """The digest covers the old hashes and their random salts, so no two clusters share a salt."""
-    # This import is deferred because most restores set no password.
-    import bcrypt
-
     salt = b64encode(sha256(b"root salt" + digest).digest()[:_SALT_BYTES]).rstrip(b"=")
     settings = b"$2a$%02d$%b" % (BCRYPT_COST, salt.translate(_TO_BCRYPT_BASE64))
     return bcrypt.hashpw(password[:MAX_PASSWORD_BYTES], settings).decode("ascii")

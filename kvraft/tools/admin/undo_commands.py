@@ -1,7 +1,5 @@
 """The commands `kvraft log` and `kvraft restore-keys`: their flags and their output."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable
@@ -24,6 +22,8 @@ from kvraft.tools.admin.cli import (
     read_etcd,
     run_reporting_errors,
 )
+lazy from kvraft.tools.admin import key_copy
+lazy from kvraft.tools.admin.changes import Listing, Query
 
 _LOG_HELP: Final = """\
 List the changes in a member's log, oldest first. Nothing is modified, so the member may be running.
@@ -103,8 +103,6 @@ def _key_bytes(word: str) -> bytes:
 
 
 def _list_changes(flags: argparse.Namespace) -> int:
-    from kvraft.tools.admin.changes import Listing, Query  # it loads the messages of v3
-
     # The output's encoding may lack some characters of a key.
     sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
     try:
@@ -123,8 +121,6 @@ def _list_changes(flags: argparse.Namespace) -> int:
 
 
 def _restore_keys(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> int:
-    from kvraft.tools.admin import key_copy  # it loads asyncio's client
-
     target = key_copy.Target(
         *connection_settings(parser, flags), flags.overwrite, flags.ttl == "drop", flags.dry_run
     )

@@ -3,26 +3,20 @@
 A failing command never stops the cluster: its result reports the error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.client.errors import ClientError
-from kvraft.client.model import Resync
+from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.lib.go.durations import parse_seconds, parse_whole
 from kvraft.lib.quoting import escape_controls
-from kvraft.testing.control import OBSERVER, ControlError
+from kvraft.testing.control import OBSERVER, AsyncCluster, ControlError
+lazy from kvraft.client.client import Client
+lazy from kvraft.client.operations import Watching
 
-if TYPE_CHECKING:
-    from kvraft.client.client import Client
-    from kvraft.client.model import Result, WatchEvent
-    from kvraft.client.operations import Watching
-    from kvraft.testing.control import AsyncCluster
-
-Notify = Callable[[str], Awaitable[None]]
+type Notify = Callable[[str], Awaitable[None]]
 TIMEOUT_S: Final = 5.0
 """The timeout of an operation and of starting a watch; short, as the next command has to wait."""
 MAX_COMPLETION_KEYS: Final = 1000

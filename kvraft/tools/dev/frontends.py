@@ -3,20 +3,15 @@
 The `run` method of a frontend returns when the cluster should stop; `close` restores the terminal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import Final, TextIO
 
 from kvraft.tools.dev.console import QUIT_COMMANDS, CommandResult, Console
-from kvraft.tools.dev.terminal import Editor, Keyboard
-
-if TYPE_CHECKING:
-    from kvraft.testing.control import AsyncCluster
-    from kvraft.tools.dev.terminal import Screen
+from kvraft.tools.dev.terminal import Editor, Keyboard, Screen
+lazy from kvraft.testing.control import AsyncCluster
 
 # The limit on the length of a command from a pipe. Larger values can be set over HTTP.
 LINE_MAX_BYTES: Final = 1 << 20
@@ -198,4 +193,4 @@ class PipeFrontend:
                     return
 
 
-Frontend = TerminalFrontend | PipeFrontend
+type Frontend = TerminalFrontend | PipeFrontend

@@ -6,8 +6,6 @@ once, so that the next start finds the ports free. `quit` and the end of a comma
 invalid arguments with 2; a cluster that cannot start with 1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging

@@ -1,7 +1,5 @@
 """The command line of `kvraft dev`, and the choice of its ports."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import socket

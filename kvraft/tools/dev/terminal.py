@@ -5,8 +5,6 @@ its thread until Enter, and cannot redraw its line below other output. prompt_to
 terminal's modes even in the background, where the kernel then stops the whole cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import contextlib
@@ -15,6 +13,7 @@ import re
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TextIO
+lazy import termios
 
 from kvraft.lib import system
 from kvraft.lib.system import loops
@@ -267,7 +266,7 @@ class Screen:
     def _columns(self) -> int:
         try:
             return os.get_terminal_size(self._out.fileno()).columns or _DEFAULT_COLUMNS
-        except (OSError, ValueError):  # no terminal, or closed
+        except OSError, ValueError:  # no terminal, or closed
             return _DEFAULT_COLUMNS
 
     def _write(self, text: str) -> None:
@@ -328,7 +327,7 @@ class Keyboard:
             if self._stdin is None or not system.is_terminal(self._stdin):
                 return
             self._fd = self._stdin.fileno()
-        except (OSError, ValueError):  # closed
+        except OSError, ValueError:  # closed
             return
         # Windows has no background jobs.
         if system.WINDOWS:
@@ -349,8 +348,6 @@ class Keyboard:
         if self._on_keys is not None:
             self._loop.remove_signal_handler(signal.SIGCONT)
         if self._saved_modes is not None and self._in_foreground():
-            import termios
-
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(self._fd, termios.TCSADRAIN, self._saved_modes)
 
@@ -371,8 +368,6 @@ class Keyboard:
         """Have the terminal deliver every key at once, if there is an `on_keys`."""
         if self._on_keys is None:
             return
-        import termios
-
         with contextlib.suppress(termios.error):  # the terminal is gone
             modes = termios.tcgetattr(self._fd)
             if self._saved_modes is None:

@@ -1,7 +1,5 @@
 """The description of a cluster, and how the arguments of `kvraft init` change it. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence
@@ -70,7 +68,7 @@ class Cluster:
             raise ValueError("it has unexpected fields")
         try:
             entries = {name: [mode, host] for name, (mode, host) in json.loads(proxies).items()}
-        except (AttributeError, TypeError, ValueError):
+        except AttributeError, TypeError, ValueError:
             raise ValueError("proxies.json in the same directory is invalid") from None
         return cls(**found, proxies=entries)
 

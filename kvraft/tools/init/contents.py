@@ -1,7 +1,5 @@
 """The text of the settings files and scripts that `kvraft init` writes. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Every file is complete and synced before the first one is renamed into place, so
 nothing. The directory `ca` appears in one step, and from then on the cluster exists.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -14,20 +14,16 @@ Invariants:
 * A step of replacing a CA begins only if the files show that the previous step is complete.
 """
 
-from __future__ import annotations
-
 import re
 from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Iterator
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
+from kvraft.lib.net.x509 import Summary
 from kvraft.tools.init import contents
 from kvraft.tools.init.cluster import Cluster
-
-if TYPE_CHECKING:
-    from kvraft.lib.net.x509 import Summary
 
 CAS: Final = ("members", "clients")
 STATE: Final = "ca/cluster.json"

@@ -1,7 +1,5 @@
 """What `kvraft init` prints: the next steps, and the expiry dates. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import date
 

@@ -4,8 +4,6 @@ A bad line that is already in the machine's previous `kvraft.env` is only a warn
 runs with it, and it must not block a renewal or the response to a leaked key.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import re

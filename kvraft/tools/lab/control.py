@@ -3,8 +3,6 @@
 A request and its response are one line of JSON each. The lab accepts only the user who started it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

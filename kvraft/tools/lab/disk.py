@@ -8,8 +8,6 @@ overlay is read-only. An ordinary user cannot write to other users' directories,
 overlays start with directories of their own.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import shutil

@@ -3,8 +3,6 @@
 python -m kvraft.tools.lab.image IMAGE CONTAINER PORT...
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys
@@ -17,7 +15,7 @@ async def _respond(text: bytes, reader: asyncio.StreamReader, writer: asyncio.St
         headers = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n"
         writer.write(b"%bContent-Length: %d\r\n\r\n%b" % (headers, len(text), text))
         await writer.drain()
-    except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+    except OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
         pass  # the client does not speak HTTP
     finally:
         writer.close()

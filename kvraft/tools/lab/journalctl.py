@@ -1,7 +1,5 @@
 """`journalctl [-u UNIT]... [-n LINES] [-f] [-o OUTPUT]` on a lab's host."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

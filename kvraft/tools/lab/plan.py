@@ -1,7 +1,5 @@
 """The hosts of a lab and their cloud-configs. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

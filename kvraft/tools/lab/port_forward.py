@@ -6,8 +6,6 @@ members advertise; outside, those may belong to other machines, so they are repl
 forwarded ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket
@@ -109,7 +107,7 @@ class _UrlRewriter:
         if self._parser is not None:
             try:
                 self._parser.feed_data(data)
-            except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            except httptools.HttpParserError, httptools.HttpParserUpgrade:
                 self._parser = None  # the member will reject the request
         return data
 

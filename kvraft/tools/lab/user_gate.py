@@ -4,8 +4,6 @@ Linux knows which user opened the other end of a local connection, and reports i
 Connections from other machines are rejected, and so are IPv6 connections.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import Final

@@ -3,8 +3,6 @@
 A test can make writes fail, before or after they are applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvraft.client.model import Result

@@ -1,7 +1,5 @@
 """The model of a source follows its events, and the steps bring a target to the same state."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from itertools import product

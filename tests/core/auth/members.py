@@ -1,7 +1,5 @@
 """Members that share a log, each with a store of its own; the test decides when they apply it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

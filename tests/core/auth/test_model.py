@@ -1,7 +1,5 @@
 """Users and roles: the result of each kind of request (etcd-2.3.8.md, sections 22.2 to 22.5)."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Key permissions: examples, and a property test against a naive implementation."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

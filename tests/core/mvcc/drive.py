@@ -1,7 +1,5 @@
 """Helpers that apply commands to a v3 store and inspect it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvraft.core.mvcc.errors import RpcError

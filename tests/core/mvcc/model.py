@@ -1,7 +1,5 @@
 """The v3 key space in the simplest way: a copy of all keys for every revision."""
 
-from __future__ import annotations
-
 import operator
 from typing import Any
 
@@ -9,7 +7,7 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as m
 from kvraft.core.mvcc.errors import RpcError
 
-Keys = dict[bytes, m.KeyValue]
+type Keys = dict[bytes, m.KeyValue]
 
 _SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 _COMPARED_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")

@@ -1,7 +1,5 @@
 """A member whose work is interleaved at random, slice by slice, agrees with a simple model."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

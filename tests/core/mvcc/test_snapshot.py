@@ -1,7 +1,5 @@
 """Views keep only what they show, and corrupt sections are rejected. See also `test_model`."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """Quota, alarms, the lease clock, and freeing a store. `test_model` covers keys and history."""
 
-from __future__ import annotations
-
 import gc
 import random
 from typing import Any

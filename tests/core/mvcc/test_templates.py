@@ -1,7 +1,5 @@
 """The templates give the same bytes as the generic codecs."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Sequence
 from random import Random

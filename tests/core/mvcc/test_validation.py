@@ -1,7 +1,5 @@
 """Malformed requests, and which error wins."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Ids, rejections and progress of watches. `test_model` checks their events."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations, pairwise, product
 from typing import Any

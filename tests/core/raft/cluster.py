@@ -5,11 +5,9 @@ over cut links. A member's writes can be delayed, and a crash keeps only the com
 Every step checks the invariants.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from kvraft.core.raft import invariants
 from kvraft.core.raft.core import RaftCore, Role
@@ -24,6 +22,7 @@ from kvraft.core.raft.entry import (
 from kvraft.core.raft.message import (
     AppendReply,
     InstallSnapshot,
+    Message,
     PreVote,
     PreVoteReply,
     Vote,
@@ -31,12 +30,7 @@ from kvraft.core.raft.message import (
 )
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.errors import DataLost
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from kvraft.core.raft.message import Message
-    from kvraft.core.raft.ready import Persist
+lazy from kvraft.core.raft.ready import Persist
 
 STARTED = b"started "  # and a member's ID: the payload that publishes its start
 

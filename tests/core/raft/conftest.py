@@ -1,7 +1,5 @@
 """Fixtures. Tests that a mutant names cannot use them, because they also run outside pytest."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.raft.core import RaftCore

@@ -1,7 +1,5 @@
 """Helpers that build a single consensus core and process its output."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

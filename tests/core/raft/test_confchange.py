@@ -1,7 +1,5 @@
 """Membership changes: any change leaves a valid membership that differs by at most one voter."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The payload of a membership change."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 from hypothesis import example, given

@@ -1,7 +1,5 @@
 """A failover needs no tick, in whatever order evidence, messages and syncs arrive."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

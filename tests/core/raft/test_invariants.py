@@ -1,7 +1,5 @@
 """Each invariant check detects the violation that it exists for."""
 
-from __future__ import annotations
-
 from collections import deque
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """The log in memory, against plain lists."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

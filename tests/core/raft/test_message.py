@@ -1,7 +1,5 @@
 """Each field of a peer's message is checked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """One test per rule of the Raft paper and thesis that the core relies on."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

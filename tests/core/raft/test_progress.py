@@ -1,7 +1,5 @@
 """The replication progress that a leader tracks for each member."""
 
-from __future__ import annotations
-
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.message import Append, AppendReply, HeartbeatReply
 from kvraft.core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress

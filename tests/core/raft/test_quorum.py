@@ -1,7 +1,5 @@
 """Quorum calculations, checked against their definitions."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -9,13 +9,12 @@ again.
 short runs from states in which Raft is easy to get wrong, and orders single events.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgpack
 import pytest
@@ -27,9 +26,6 @@ from kvraft.core.raft.errors import ProposalRefused
 from kvraft.core.raft.message import MESSAGE_KINDS, InstallSnapshot, from_wire
 from kvraft.core.raft.settings import RaftSettings
 from tests.core.raft.cluster import Cluster, Host, started_in
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 STEPS: Final = 1500
 MAX_MEMBERS: Final = 6

@@ -1,7 +1,5 @@
 """Reads that wait for a round of heartbeats."""
 
-from __future__ import annotations
-
 from kvraft.core.raft.limits import MAX_WAITING_READS
 from kvraft.core.raft.read_index import ForwardedReads, LeaderReads
 

@@ -1,7 +1,5 @@
 """Regression tests for bugs that other implementations of Raft had."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.raft.core import RaftCore, Role

@@ -20,8 +20,6 @@ Commands (members are numbers, `#` starts a comment):
   expect sent KIND N                  since `count`; `at-most` before N allows fewer
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Invalid settings are rejected."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.raft.settings import RaftSettings

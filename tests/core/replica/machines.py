@@ -1,7 +1,5 @@
 """A state machine for tests that sums numbers and records their order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -1,7 +1,5 @@
 """Replicas in one thread: the test decides what is delivered, written, and when time passes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from typing import Any

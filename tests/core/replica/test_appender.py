@@ -1,7 +1,5 @@
 """The wall clock in a leader's stamps, by which `kvraft log` dates changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.mvcc import messages as m

@@ -1,7 +1,5 @@
 """Membership changes, from the client's request through the leader's queue to the log."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

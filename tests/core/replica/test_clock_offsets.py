@@ -1,7 +1,5 @@
 """`expiration` follows the wall clocks of the majority, and right clocks write nothing."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Digest comparison between members, and the frames that carry the digests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

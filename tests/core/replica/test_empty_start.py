@@ -1,7 +1,5 @@
 """What a member that starts without data may serve."""
 
-from __future__ import annotations
-
 from kvraft.core.raft.message import Append
 from kvraft.core.replica.staleness import UNCONFIRMED, UNFILLED, Staleness
 from tests.core.replica.replicas import ELECTION_TICKS, TIMEOUT_TICKS, Cluster

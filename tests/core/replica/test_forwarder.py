@@ -1,7 +1,5 @@
 """Forwarded proposals: nothing is appended twice, and `lost` means certainly not appended."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

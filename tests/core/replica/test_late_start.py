@@ -1,7 +1,5 @@
 """An initial voter that joins with an empty log publishes only after it has stored an entry."""
 
-from __future__ import annotations
-
 from kvraft.core.raft.message import Append
 from kvraft.core.store.event import Event
 from tests.core.replica.replicas import TIMEOUT_TICKS, Cluster, led_by_one

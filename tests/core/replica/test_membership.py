@@ -1,7 +1,5 @@
 """Member records, the validation of changes, and when a removed member may stop."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind

@@ -1,7 +1,5 @@
 """During an outage, a replica keeps no request that has timed out."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

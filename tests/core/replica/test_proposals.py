@@ -1,7 +1,5 @@
 """Pending writes: completed once, proposed again only when safe, and batched briefly."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.replica import limits

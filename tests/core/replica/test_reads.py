@@ -1,7 +1,5 @@
 """Linearizable reads wait in batches for a confirmed round and its index, up to a timeout."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import cast
 

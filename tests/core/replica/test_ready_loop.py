@@ -1,7 +1,5 @@
 """The calls of the Ready loop and their order, also when the disk is full, fails or hangs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

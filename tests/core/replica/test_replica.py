@@ -1,7 +1,5 @@
 """A replica without I/O: which outcomes it delivers and when, and at-most-once writes."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Commands for an application's state machine: in the log, in snapshots, on every member."""
 
-from __future__ import annotations
-
 from threading import Lock
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The v3 store in a replica: when it is enabled, entries in slices, and lease expiry."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import pytest

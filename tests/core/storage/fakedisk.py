@@ -1,7 +1,5 @@
 """An in-memory disk that tests can inspect, modify directly and fill up."""
 
-from __future__ import annotations
-
 import errno
 import random
 

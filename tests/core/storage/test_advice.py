@@ -1,7 +1,5 @@
 """Storage errors as an operator reads them: which file, what is wrong, and what to do next."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backup files: the format is portable, and truncated, corrupt or foreign files are rejected."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Named regressions among the histories: hard state saved and snapshot not; log re
 snapshot without its file; torn append of many writes; two quick snapshots.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 
@@ -174,6 +172,6 @@ def test_harness_detects_a_missing_sync() -> None:
         try:
             check(left, author)
             outcomes.append(True)
-        except (StorageError, AssertionError):
+        except StorageError, AssertionError:
             outcomes.append(False)
     assert False in outcomes

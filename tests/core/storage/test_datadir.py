@@ -1,7 +1,5 @@
 """The data directory: permissions, locking, purging, and full or failing disks."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

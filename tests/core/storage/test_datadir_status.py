@@ -1,7 +1,5 @@
 """Reading a data directory without its lock: all of it is verified, and nothing is changed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

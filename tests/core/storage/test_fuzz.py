@@ -1,7 +1,5 @@
 """A short run of the storage fuzzer: corruptions and power cuts on a small log."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """In-memory files behave like those on a real disk that never fails."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A running member detects that its files were removed, renamed or replaced."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Framing: records round-trip, and clean, torn and corrupt tails are distinguished."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Recovery rejects corruption, truncates torn tails, and skips a bad snapshot if the log allows."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

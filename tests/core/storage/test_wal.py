@@ -4,8 +4,6 @@ After DiskFull nothing acknowledged is lost, nothing rejected reappears, and the
 once there is space.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """Reading entries back from a log whose old segments are removed meanwhile."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Helpers for the tests of the v2 store."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any, Final

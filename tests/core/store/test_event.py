@@ -1,7 +1,5 @@
 """Strings and times in the JSON documents of events."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

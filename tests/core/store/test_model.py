@@ -4,8 +4,6 @@ Hypothesis searches for a sequence of operations after which the two differ in a
 an event, the tree or the state after a restore.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The encoding of requests in the log."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 
@@ -58,7 +56,7 @@ def test_encode_rejects_requests_that_cannot_be_decoded(op: Op, operands: list[A
     request = Request(op, *operands)
     try:
         encoded = encode_request(1, request)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return
     decode_request(encoded)
 

@@ -1,7 +1,5 @@
 """Snapshots: equal stores produce equal bytes, and a restored store behaves like the original."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

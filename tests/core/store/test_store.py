@@ -4,8 +4,6 @@ Ordinary responses are checked by the recorded cases in tests/system/conformance
 against an independent model in test_model.py.
 """
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Frozen views, name listings, and the reclaiming of removed directories."""
 
-from __future__ import annotations
-
 import json
 import time
 from random import Random

@@ -1,7 +1,5 @@
 """The events of each watcher, live and from the history."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.store.errors import ErrorKind, StoreError

@@ -1,7 +1,5 @@
 """Fake faults, which fail in the way that a test chooses."""
 
-from __future__ import annotations
-
 import asyncio
 
 from jepsen_like.base import Violation

@@ -1,7 +1,5 @@
 """The verdicts and exit statuses of the commands that run experiments."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """The `report` command: its exit status, and that its page escapes the text of a stage."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

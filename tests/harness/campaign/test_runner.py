@@ -1,7 +1,5 @@
 """A campaign of fake stages: its verdict, its interruption and its plan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stages on real members: verdicts, and the files that are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

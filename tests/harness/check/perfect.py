@@ -4,8 +4,6 @@ Time is virtual. A request takes effect between its invocation and its response,
 has timed out, or never. Members lag, watches disconnect and resume, and keys expire.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -4,8 +4,6 @@ The history is in `data/clean.jsonl`, recorded while leaders of a cluster of thr
 same changes are injected at the same positions every time.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,7 +24,7 @@ from tests.harness.check.perfect import hide
 
 CLEAN = Path(__file__).parent / "data" / "clean.jsonl"
 
-Anomaly = Callable[[Evidence], None]
+type Anomaly = Callable[[Evidence], None]
 ANOMALIES: dict[str, tuple[Anomaly, str, str, str]] = {}
 
 

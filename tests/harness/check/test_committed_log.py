@@ -1,7 +1,5 @@
 """Checking responses against the committed log of simulated members."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import SECOND_NS, Violation

@@ -1,7 +1,5 @@
 """Merging the sessions of watchers of several directories."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import Violation

@@ -1,7 +1,5 @@
 """The search, compared with brute force, and on known correct and incorrect histories."""
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 

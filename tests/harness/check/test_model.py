@@ -1,7 +1,5 @@
 """The model of the key space, compared with handwritten results."""
 
-from __future__ import annotations
-
 from jepsen_like.check.model import SECOND_NS, Change, Model, Rejection
 
 

@@ -1,7 +1,5 @@
 """Availability, gaps and recovery times of a handwritten history."""
 
-from __future__ import annotations
-
 from jepsen_like.check import perf
 from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.store.request import Op, Request

@@ -1,7 +1,5 @@
 """No false alarms: whatever a faultless store does, every checker passes."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

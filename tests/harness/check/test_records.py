@@ -1,7 +1,5 @@
 """Saving and loading a history, and the `check` command."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from jepsen_like.__main__ import main

@@ -1,7 +1,5 @@
 """Which keys are registers, and how conditions on indexes reach the search."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Fleet's guarantees about units, checked on two samples per second."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The choice of a build, and its verification."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

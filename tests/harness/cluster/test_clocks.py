@@ -1,7 +1,5 @@
 """Fake clocks: a running process sees its wall clock jump, but not its monotonic clock."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

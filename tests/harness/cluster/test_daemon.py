@@ -1,7 +1,5 @@
 """Daemons are restored after faults, and an unexpected exit is a violation."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

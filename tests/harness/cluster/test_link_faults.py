@@ -1,7 +1,5 @@
 """Each rule has its effect on frames, and other frames arrive unchanged."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Network namespaces: what a partition blocks, what it does not, and the cleanup."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

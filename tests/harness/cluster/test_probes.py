@@ -1,7 +1,5 @@
 """The `probe` command."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.__main__ import main

@@ -1,7 +1,5 @@
 """The processes of a cluster: incarnations, unexpected exits, small disks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

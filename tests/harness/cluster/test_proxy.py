@@ -1,7 +1,5 @@
 """The proxy on real connections: it identifies each link and applies its rule."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

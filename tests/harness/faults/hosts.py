@@ -1,14 +1,9 @@
 """Sockets of this process on the hosts of a network, so that tests need no programs there."""
 
-from __future__ import annotations
-
 import socket
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from jepsen_like.cluster.namespaces import socket_in
-
-if TYPE_CHECKING:
-    from jepsen_like.cluster.namespaces import Namespaces
+from jepsen_like.cluster.namespaces import Namespaces, socket_in
 
 TIMEOUT_S: Final = 20.0
 

@@ -1,7 +1,5 @@
 """Corrupting the log always hits a record, not the unused space after the last one."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

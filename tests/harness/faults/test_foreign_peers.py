@@ -1,7 +1,5 @@
 """The harness's connections as a foreign peer, and how it reads the responses."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.faults.foreign_peers import MISMATCH, NO_RESPONSE, call_as_peer

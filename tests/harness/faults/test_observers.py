@@ -1,7 +1,5 @@
 """Which processes the observer faults choose."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which links each partition topology cuts."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

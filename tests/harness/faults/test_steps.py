@@ -1,7 +1,5 @@
 """All members vote before an injection, and everything is healed after it."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import AsyncExitStack
 from functools import partial

@@ -1,7 +1,5 @@
 """An armed failpoint fires once, at the chosen hit."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

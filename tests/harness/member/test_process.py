@@ -1,7 +1,5 @@
 """A real member under the harness: power cuts, failpoints and the control socket."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """A quick subset of the mutants, and the runner's rules; `make mutants` runs all."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

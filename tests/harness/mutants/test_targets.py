@@ -3,10 +3,10 @@
 `make mutants` takes minutes, so these checks report a stale mutant in `make test`.
 """
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,10 +25,12 @@ each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: muta
 
 def check_parameters(original: Callable[..., Any], replacement: Callable[..., Any]) -> None:
     """Raise TypeError unless the replacement accepts a call with all the original's parameters."""
-    parameters = inspect.signature(original).parameters.values()
+    # Compiled modules import some annotations only for type checkers.
+    signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+    parameters = signature(original).parameters.values()
     positional = [one for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
     keywords = {one.name: one for one in parameters if one.kind is one.KEYWORD_ONLY}
-    inspect.signature(replacement).bind(*positional, **keywords)
+    signature(replacement).bind(*positional, **keywords)
 
 
 @each_mutant

@@ -1,7 +1,5 @@
 """A running simulated cluster that a test injects faults into, and its final checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

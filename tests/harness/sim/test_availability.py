@@ -1,7 +1,5 @@
 """The exceptions to the guarantee of availability excuse only what the manual names."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import SECOND_NS, Violation

@@ -1,7 +1,5 @@
 """The catch-up phase passes, and reaches each path of log retention; mutants test its checker."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.sim import catch_up

@@ -1,7 +1,5 @@
 """The clock phase passes with each fault and event; mutants test its checks."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import SECOND_NS

@@ -1,7 +1,5 @@
 """After a power cut, synced bytes and names always survive, and others may be lost."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A run names its excuses and skipped phases, and skips no phase for lack of a voter."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import SECOND_NS

@@ -1,7 +1,5 @@
 """Fast failover in virtual time, after real and spurious connection refusals."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import MILLISECOND_NS

@@ -1,7 +1,5 @@
 """Each fault has its intended effect, and the run still passes."""
 
-from __future__ import annotations
-
 from inspect import signature
 
 import pytest

@@ -1,7 +1,5 @@
 """Which frames may be sent, given the durable state."""
 
-from __future__ import annotations
-
 from jepsen_like.sim.ledger import DurableState
 from kvraft.core.raft.entry import EMPTY_MEMBERSHIP as NO_MEMBERS
 from kvraft.core.raft.entry import Entry, EntryKind, HardState, SnapshotMeta

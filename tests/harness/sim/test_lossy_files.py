@@ -4,8 +4,6 @@ The same calls go to both. What the process sees must be the same; what is in th
 SIGKILL leaves it or after a power cut, must be one of the outcomes that the reference allows.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import tempfile
@@ -56,7 +54,7 @@ class SyncDir(NamedTuple):
     pass
 
 
-Step = Create | Write | Sync | Truncate | Rename | Remove | SyncDir
+type Step = Create | Write | Sync | Truncate | Rename | Remove | SyncDir
 NAME = st.sampled_from(NAMES)
 STEPS = st.one_of(
     st.builds(Create, NAME),

@@ -1,7 +1,5 @@
 """The network loses, duplicates, cuts and clogs on demand, and otherwise keeps the order."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from jepsen_like.base import SECOND_NS

@@ -1,7 +1,5 @@
 """The progress phase passes with each kind of fault; mutants test its checks."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.sim.config import MIXED_FAULTS, SimConfig

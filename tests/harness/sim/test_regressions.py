@@ -4,8 +4,6 @@ Their configs are written out, so that they do not depend on what seeds draw. In
 alter these runs; the unit test of the affected part is what keeps each bug out.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

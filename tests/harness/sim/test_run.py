@@ -1,7 +1,5 @@
 """Whole runs: a few seeds pass, runs are deterministic, and a failure prints how to repeat it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

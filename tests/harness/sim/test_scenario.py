@@ -1,7 +1,5 @@
 """Scenario files round-trip, and invalid ones are rejected with a reason."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Named situations on the simulated cluster, where random search would only meet them by chance."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import SECOND_NS

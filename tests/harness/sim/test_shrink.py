@@ -1,7 +1,5 @@
 """Shrinking reduces injected bugs to a few actions, deterministically."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice

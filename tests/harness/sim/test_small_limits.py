@@ -1,7 +1,5 @@
 """The limits that the simulator scales down take effect on both builds."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

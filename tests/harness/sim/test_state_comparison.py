@@ -1,7 +1,5 @@
 """Any divergence of a member is detected at the entry where it begins."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import Violation

@@ -1,7 +1,5 @@
 """Frames, snapshots, feeds and disk writes take time by their size."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS

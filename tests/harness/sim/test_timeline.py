@@ -1,7 +1,5 @@
 """Recording does not change a run, and its text and page are complete and safely escaped."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from pathlib import Path

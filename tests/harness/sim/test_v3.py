@@ -1,7 +1,5 @@
 """Simulated runs with v3 clients; `make sim-v3` has thousands, and mutants test the checkers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Virtual time runs in order, and random streams do not disturb each other."""
 
-from __future__ import annotations
-
 from jepsen_like.sim.world import TRACE_EVENTS, World
 
 

@@ -1,7 +1,5 @@
 """Which responses an untidy client accepts."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.soak.clients import OK, REJECTED, classify

@@ -1,7 +1,5 @@
 """The verdicts on the resources of a server."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import Violation

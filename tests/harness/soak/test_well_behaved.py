@@ -1,7 +1,5 @@
 """The verdict on the events of the well-behaved client."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import Violation

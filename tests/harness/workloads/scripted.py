@@ -1,7 +1,5 @@
 """A scripted server, and a cluster with it as the only member."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random
@@ -12,7 +10,7 @@ from jepsen_like.cluster.members import LOCALHOST
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.support import scripted
 
-Responder = Callable[[str], bytes | None]
+type Responder = Callable[[str], bytes | None]
 """Method and target of a request -> what is sent back; None to hang up."""
 
 

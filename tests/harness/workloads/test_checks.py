@@ -1,7 +1,5 @@
 """The workloads' own checks, on handwritten operations."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Outcomes of requests: `failed` only if nothing was sent, `unknown` whenever in doubt."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The check of the events that the client library's watches deliver."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

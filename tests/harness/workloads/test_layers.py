@@ -1,7 +1,5 @@
 """The workloads with daemons: confd's files, lock holders, flannel's packets, fleet's units."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

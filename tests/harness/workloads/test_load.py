@@ -1,7 +1,5 @@
 """Which workloads a stage runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.cluster.config import ClusterConfig, NetworkMode

@@ -1,7 +1,5 @@
 """The recording watch client: resuming, cleared history, and future indexes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The findings of `--validate`, with the messages of coreos-cloudinit."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from gzip import compress

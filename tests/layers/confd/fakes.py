@@ -1,7 +1,5 @@
 """Fakes: an in-memory store, a resource in a directory, and the host that templates query."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 

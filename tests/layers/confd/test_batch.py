@@ -1,7 +1,5 @@
 """Resources with `each`, which write one file per key: matching, naming and pruning."""
 
-from __future__ import annotations
-
 import os
 import resource as rlimits
 from pathlib import Path

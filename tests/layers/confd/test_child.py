@@ -1,7 +1,5 @@
 """`-exec`: kvraft-confd supervises a child process, as PID 1 of a container."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Check and reload commands: placeholders, failures and timeouts."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

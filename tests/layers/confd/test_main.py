@@ -1,7 +1,5 @@
 """The confd process: signals, resource loading, store connections, `-diff` and `-explain`."""
 
-from __future__ import annotations
-
 import base64
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Rendering of Go and Jinja2 templates, and the template functions that query the host."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """The settings of template resources, and the errors for invalid settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.layers.confd import toml

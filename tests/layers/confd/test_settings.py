@@ -1,7 +1,5 @@
 """The settings of confd: defaults, precedence and validation."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

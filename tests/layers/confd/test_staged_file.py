@@ -1,7 +1,5 @@
 """Files are replaced atomically, and no temporary files are left behind."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """TOML parsing: encodings, line endings and error messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.layers.confd import toml

@@ -1,7 +1,5 @@
 """Updating resources and reload groups: render, check, replace and reload."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Watch mode: files are updated when their keys change, even after errors."""
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The in-process store that the flannel tests use."""
 
-from __future__ import annotations
-
 import pytest_asyncio
 
 from kvraft.embedded.node import Node

@@ -3,8 +3,6 @@
 Reads one command line of `kvraft-flanneld` from each line of standard input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

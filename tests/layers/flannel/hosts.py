@@ -1,7 +1,5 @@
 """Helpers that run a flannel daemon on a fake kernel."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The flannel daemon, with a real store and a fake kernel."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

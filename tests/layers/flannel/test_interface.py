@@ -1,7 +1,5 @@
 """The choice of the network's interface."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Interface
 
 import pytest

@@ -1,7 +1,5 @@
 """Errors of the kernel and of pyroute2; `test_network.py` changes a real kernel."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

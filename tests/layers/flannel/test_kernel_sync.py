@@ -1,7 +1,5 @@
 """The senders that `KernelSync` derives from the leases."""
 
-from __future__ import annotations
-
 import json
 import random
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Subnet leases: flanneld's wire format, and acquisition without conflicts."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Real networks with all backends at once. The hosts are network namespaces."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """Network configurations and their errors, and the subnet file."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 import pytest

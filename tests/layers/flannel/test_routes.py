@@ -1,7 +1,5 @@
 """The kernel's entries for leases, and the changes from one state to another."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 

@@ -1,7 +1,5 @@
 """The flags and environment variables of flanneld, and their validation."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Packet forwarding in the UDP backend: routing and TTL."""
 
-from __future__ import annotations
-
 import random
 import struct
 from ipaddress import IPv4Address, IPv4Network

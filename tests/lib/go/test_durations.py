@@ -1,7 +1,5 @@
 """Parsing and formatting of Go durations."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.layers.confd import settings as confd

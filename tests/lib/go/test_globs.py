@@ -1,7 +1,5 @@
 """Key globs, compared with a brute-force matcher and tested with pathological patterns."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Go's error messages for invalid JSON."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients verify servers, and explain unusable files and TLS alerts."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import ssl

@@ -1,7 +1,5 @@
 """kvraft/lib/net/urls.py: valid URLs, and the error messages for invalid ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.lib.net import urls

@@ -1,7 +1,5 @@
 """A member without a cluster: the real store, and every proposal applied at once."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

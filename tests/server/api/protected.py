@@ -1,7 +1,5 @@
 """A member with users and roles, and requests with credentials."""
 
-from __future__ import annotations
-
 import base64
 
 import bcrypt

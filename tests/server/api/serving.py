@@ -1,7 +1,5 @@
 """The port of a member without a cluster, on a real socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

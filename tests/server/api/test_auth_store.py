@@ -1,7 +1,5 @@
 """Users and roles in the log: indices, conflicts, caches and what is logged."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Password checks: their threads, cache and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

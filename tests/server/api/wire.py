@@ -1,7 +1,5 @@
 """A client port without sockets, on an event loop and a transport that the test controls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Helpers for the startup tests: parsed settings, startup errors and log lines."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.lib.program.logs import LineFormatter

@@ -1,7 +1,5 @@
 """A discovery service in this process, with its real listener, over a fake member."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A source lists an observer as unresponsive while it does not respond to heartbeats."""
 
-from __future__ import annotations
-
 from kvraft.server.feed.feeds import UNRESPONSIVE_S
 from kvraft.server.feed.protocol import encode_clock
 from kvraft.server.feed.tree import Branch, Tree, encode_report, own_entry

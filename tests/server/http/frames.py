@@ -1,7 +1,5 @@
 """A client of HTTP/2 on a fake transport, frame by frame."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The metrics of a member: causes of delays, counters, warnings, and exposed names."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import re

@@ -1,7 +1,5 @@
 """Statistics of the traffic between members."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

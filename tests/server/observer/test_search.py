@@ -1,7 +1,5 @@
 """The order in which sources are tried, and detection of a replaced cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.server.observer.search import SourceSearch

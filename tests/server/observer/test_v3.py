@@ -1,7 +1,5 @@
 """An observer follows a cluster that uses v3."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,7 +3,7 @@
 from kvraft.lib.http.message import encode_end_to_end_headers
 from kvraft.server.proxy.forwarder import build_upstream_headers, is_forwarding_loop, remove_headers
 
-Fields = list[tuple[bytes, bytes]]
+type Fields = list[tuple[bytes, bytes]]
 
 PROXY_NAME = b"kvraft-1"
 ADDED = [b"X-Forwarded-For: 10.0.0.9", b"Via: 1.1 kvraft-1"]

@@ -1,7 +1,5 @@
 """How a proxy reads the `/version` of a member."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.server.proxy.main import serves_v3

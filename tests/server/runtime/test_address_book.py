@@ -1,7 +1,5 @@
 """The URLs of members before the log has them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.core.replica.outcomes import MemberInfo

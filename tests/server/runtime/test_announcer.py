@@ -1,7 +1,5 @@
 """Log messages about membership and the cluster version."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Probing other members' clocks, and counting file descriptors."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable

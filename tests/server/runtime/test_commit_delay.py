@@ -1,7 +1,5 @@
 """When a commit index or a heartbeat is held, and when it is sent at once."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

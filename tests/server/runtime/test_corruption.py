@@ -1,7 +1,5 @@
 """Running members compare their data; injected corruption stops the right member."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Disk jobs run in order, in a thread or on the loop, and are reported on the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A paused member, and log time that is set forward."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which snapshots and segments a purge spares, with `--wal-retention` and on a full disk."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Certificates for tests, written to files as an operator would keep them."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Encoding and decoding of peer frames, and rejection of malformed input."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

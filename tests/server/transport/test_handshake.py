@@ -1,7 +1,5 @@
 """The upgrade handshake between members, without sockets."""
 
-from __future__ import annotations
-
 import httptools
 import pytest
 

@@ -1,7 +1,5 @@
 """The hub follows the membership and gives each frame to its member."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

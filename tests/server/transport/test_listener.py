@@ -1,7 +1,5 @@
 """The peer port: handshakes, malformed frames, plain HTTP documents and connection limits."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The in-memory network, which orders and drops frames as a real one does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The connecting side of a peer stream: it reconnects, and drops frames instead of blocking."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

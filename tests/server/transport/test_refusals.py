@@ -1,7 +1,5 @@
 """Detecting that a member has exited: its stream closes, and its port refuses connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Frames and snapshots between members over TLS, on both event loops."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Snapshot transfer: a snapshot arrives intact, or the transfer fails."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

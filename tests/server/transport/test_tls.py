@@ -1,7 +1,5 @@
 """Loading certificate files into TLS contexts: errors, warnings, handshakes and reloading."""
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Fixtures and helpers that open the web UI of a real cluster in a real browser."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

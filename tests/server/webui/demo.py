@@ -3,8 +3,6 @@
 `python -m tests.server.webui.demo` takes the manual's screenshots of it.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The list of changes, and the stream behind it."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit
 

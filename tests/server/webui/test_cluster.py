@@ -1,7 +1,5 @@
 """The status of all members, as any one of them serves it."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.cluster.members import call, wait_until

@@ -1,7 +1,5 @@
 """Dialogs keep their input until the operation succeeds, and show why it failed."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.server.api.keys import TIMED_OUT

@@ -1,7 +1,5 @@
 """Applying the diff that the page shows must turn the earlier value into the current one."""
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

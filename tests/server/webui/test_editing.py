@@ -1,7 +1,5 @@
 """Earlier values, refreshed keys, and lists that must follow a deletion."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.webui.conftest import (

@@ -1,7 +1,5 @@
 """The web UI in Firefox, and in WebKit, the engine of Safari. All other tests use Chromium."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """The key browser shows TTLs, names, values and counts as they are stored."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """The Leases view, and the lease of a new v3 key."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.cluster.members import wait_until

@@ -1,7 +1,5 @@
 """The web UI behind a load balancer, which may send any local read to a member that lags."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

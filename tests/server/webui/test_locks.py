@@ -1,7 +1,5 @@
 """The Locks view, compared with what etcdctl, python-etcd and our client themselves see."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import shutil

@@ -1,7 +1,5 @@
 """What the web UI has read for a user ends with that user's login."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.webui.conftest import click, go_to, log_in, protect, reload, row, visit, with_v3

@@ -1,7 +1,5 @@
 """The web UI behind nginx's default `proxy_pass`, which replaces the Host header."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

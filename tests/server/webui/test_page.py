@@ -1,7 +1,5 @@
 """The web UI in a real browser, on a real cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The routes of the web UI, which change no response for other clients."""
 
-from __future__ import annotations
-
 import json
 import re
 

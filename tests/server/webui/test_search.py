@@ -1,7 +1,5 @@
 """The search field, in a real browser."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.webui.conftest import go_to, row, with_v3

@@ -1,7 +1,5 @@
 """The members' search for the web UI, in both APIs."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import urlencode
 from urllib.request import urlopen

@@ -1,7 +1,5 @@
 """What the web UI shows while an observer is cut off, or the cluster has no quorum."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """The overview and the tables of the layers: long lists, order, phones and unknown states."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

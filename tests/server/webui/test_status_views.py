@@ -1,7 +1,5 @@
 """Machines, Units, Subnets and Observers agree with the real programs that own their facts."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Many tabs of one member's web UI, which share the browser's limit of six connections."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 import pytest

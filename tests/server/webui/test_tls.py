@@ -1,7 +1,5 @@
 """The main views over TLS, with auth in both APIs."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from contextlib import closing

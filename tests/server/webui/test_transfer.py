@@ -1,7 +1,5 @@
 """Export, import, rename and copy in the web UI."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

@@ -1,7 +1,5 @@
 """An import, copy or rename says what it skips, and corrupts no name."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode

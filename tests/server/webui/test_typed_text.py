@@ -1,7 +1,5 @@
 """What a user has typed or confirmed survives slow requests, Cancel and other clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.webui.conftest import choose_action, click, go_to, hold, values, with_v3

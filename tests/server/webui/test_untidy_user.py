@@ -3,8 +3,6 @@
 After each step, the store must have exactly the confirmed changes, and the page must show them.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from contextlib import contextmanager
 from itertools import count

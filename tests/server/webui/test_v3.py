@@ -1,7 +1,5 @@
 """The routes that list v3 keys for the web UI, and the UI's access to the gateway."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """v3 keys in a real browser."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

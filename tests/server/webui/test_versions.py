@@ -1,7 +1,5 @@
 """Each earlier value that the server has can be restored, and its row stays where it is."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.webui.conftest import click, go_to, values, with_v3

@@ -1,7 +1,5 @@
 """The overview, the table of a directory, locks, users and the navigation, in a real browser."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ Both implement the commands of WebDriver: WebKit over HTTP, and Firefox over its
 protocol, because Debian has no geckodriver.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -76,8 +76,7 @@ def fcntl_of_macos(real, handle, command, *arguments):
 
 def imitate(platform):
     hide(LINUX_ONLY)
-    if sys.version_info >= (3, 13):
-        os.process_cpu_count = os.cpu_count  # the version for Linux calls sched_getaffinity
+    os.process_cpu_count = os.cpu_count  # the version for Linux calls sched_getaffinity
     sys.addaudithook(reject_linux_resources)
     if platform == "darwin":
         selectors.DefaultSelector = selectors.PollSelector
@@ -92,7 +91,7 @@ def imitate(platform):
         del asyncio.SelectorEventLoop.add_signal_handler
         del asyncio.SelectorEventLoop.remove_signal_handler
         sys.addaudithook(reuse_addresses)
-        # The version of rmtree for Unix needs O_NONBLOCK. Python 3.13 selects it at import time.
+        # The version of rmtree for Unix needs O_NONBLOCK. Python selects it at import time.
         shutil._use_fd_functions = False
         shutil._rmtree_impl = shutil._rmtree_unsafe
         subprocess.Popen.kill = subprocess.Popen.terminate

@@ -1,7 +1,5 @@
 """Runs the replayers, and retries cases that failed because a busy machine delayed the server."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

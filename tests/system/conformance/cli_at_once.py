@@ -4,8 +4,6 @@ The replayer is unchanged; only its way of running a command is replaced. Backgr
 commands that could block indefinitely, remain processes so that they can be killed.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

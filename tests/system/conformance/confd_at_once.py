@@ -3,8 +3,6 @@
 The replayer is unchanged; its ``subprocess`` is replaced by a stub that calls ``main``.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The recorded cases that several test modules replay, and the replay of the keys API."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

@@ -3,7 +3,6 @@
 The replayer is unchanged; its ``subprocess`` is replaced by a stub that uses the fork server.
 """
 
-from __future__ import annotations
 
 import os
 import subprocess

@@ -12,7 +12,6 @@ server, so revisions are absolute. Most keys and values are words that happen to
 To record, add a line without a response, and run `python -m tests.system.conformance.replay_v3`.
 """
 
-from __future__ import annotations
 
 import http.client
 import json

@@ -4,8 +4,6 @@ Each case needs an empty server, so the replayer starts one per case. The cases 
 several replayers, as most of their time is spent waiting for servers to start.
 """
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -6,8 +6,6 @@ The cases are split among several servers, as most of their time is spent waitin
 runs its cases sequentially, because indices are compared.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Sequence

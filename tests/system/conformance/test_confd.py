@@ -3,8 +3,6 @@
 ``replay_confd.py --help`` explains the cases. In `res.mode_without_leading_zero`, confd gave 0130.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

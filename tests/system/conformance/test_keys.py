@@ -5,8 +5,6 @@ cases are split among several servers, as most of their time is spent waiting on
 idle watches. Each server runs its cases sequentially, because indices are compared.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Replays the recorded cases of the keys API through proxies and observers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A client of HTTP/1.1, HTTP/2 and gRPC that completes a request, or abandons it in every way."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import socket

@@ -1,7 +1,5 @@
 """Clusters of real processes. When a test fails, its report includes the tails of their logs."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -13,7 +11,8 @@ from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from tests.system.integration.discovery import Lab
 from tests.system.integration.support import SERVERS
 
-NewCluster = StartCluster = Callable[..., Cluster]
+type NewCluster = Callable[..., Cluster]
+type StartCluster = NewCluster
 
 
 @pytest.fixture

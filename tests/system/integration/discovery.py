@@ -1,7 +1,5 @@
 """Processes for the discovery tests: kvraft's service, etcd's service, and members."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ This imitates a typical container: its hosts file lists `::1`, but that address 
 A test passes a program, which runs in that namespace with all ports free.
 """
 
-from __future__ import annotations
-
 import functools
 import shutil
 import subprocess

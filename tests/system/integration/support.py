@@ -1,7 +1,5 @@
 """What the integration tests share: commands, member processes and HTTP requests."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

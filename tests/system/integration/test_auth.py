@@ -1,7 +1,5 @@
 """Auth on real members: changes at several members at once, and restarts."""
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

@@ -4,8 +4,6 @@ Debian's etcd is newer than the reference, but behaves the same for these reques
 pattern and an empty user name crash etcd, so they are omitted. A failure reports the seed.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Members as processes: their data survives restarts, and is valid only in their own cluster."""
 
-from __future__ import annotations
-
 import signal
 from functools import partial
 

@@ -1,7 +1,5 @@
 """kvraft-confd as a process: files track the store, even when a member fails."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -23,7 +21,7 @@ upstream sinatra {
 {{end}}}
 """
 
-Start = Callable[..., subprocess.Popen[str]]
+type Start = Callable[..., subprocess.Popen[str]]
 
 
 @pytest.fixture
@@ -67,7 +65,7 @@ def write(client: SyncClient, server: int, host: str) -> None:
         try:
             client.set(f"/sinatra/{server}/host", host)
             return
-        except (OutcomeUnknown, DidNotHappen):
+        except OutcomeUnknown, DidNotHappen:
             pass
 
 

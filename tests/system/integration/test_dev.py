@@ -1,7 +1,5 @@
 """`kvraft dev` as a process: its output, endpoints, errors and exit status."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

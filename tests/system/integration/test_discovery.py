@@ -1,7 +1,5 @@
 """Member processes bootstrap through a real discovery service, or log why they cannot."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Discovery interoperates with etcd: its members, store and service, combined with kvraft's."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 
@@ -23,7 +21,7 @@ from tests.system.integration.support import (
 pytestmark = pytest.mark.timeout(90)
 
 REFERENCE = pytest.mark.refdiscovery
-Command = tuple[str, ...]
+type Command = tuple[str, ...]
 
 
 @pytest.fixture

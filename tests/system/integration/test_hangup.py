@@ -1,7 +1,5 @@
 """kvraft's commands on a terminal that is closed, or whose shell is killed."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

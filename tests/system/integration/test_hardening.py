@@ -4,8 +4,6 @@ The clients run in the test's process, on the same CPUs as the members, so laten
 printed. Elections, memory and survival are checked.
 """
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import shutil
@@ -127,7 +125,7 @@ class Client:
         return f"{len(ordered)} requests, p50 {p50:.1f} ms, p99 {p99:.1f} ms"
 
 
-Record = Callable[[str, object], None]
+type Record = Callable[[str, object], None]
 
 
 def test_request_floods_cause_no_errors_and_no_election(

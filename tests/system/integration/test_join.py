@@ -1,7 +1,5 @@
 """`--join` with real processes: members join and rejoin with one command line."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from functools import partial

@@ -1,7 +1,5 @@
 """kvraft listens on host names, wildcards and IPv6 zones, on a machine without `::1`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -5,8 +5,6 @@ Debian's etcd is newer than the reference, so known differences are not requeste
 members and at most two unstarted ones, so that it keeps its quorum.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Adding, removing and replacing members, with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

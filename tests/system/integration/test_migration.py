@@ -1,7 +1,5 @@
 """Moving from a real etcd to kvraft while clients write: a short `migrate` run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Metrics, slow requests and the log level of real processes."""
 
-from __future__ import annotations
-
 import re
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Patroni keeps its leader lock in kvraft: docs/patroni.md, with real databases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The server as a process: command lines, start-up, signals, service manager, and exit."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A proxy process in front of real members, of kvraft and of etcd."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal
@@ -18,7 +16,7 @@ from tests.system.integration.support import SERVERS, initial, log_of, put, star
 pytestmark = pytest.mark.timeout(120)
 
 
-StartProxy = Callable[..., Proxy]
+type StartProxy = Callable[..., Proxy]
 
 
 @pytest.fixture

@@ -5,8 +5,6 @@ The library was written for etcd 2.1, where a user's roles are names; in 2.3 the
 A comment marks each place where that matters.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid
@@ -26,7 +24,7 @@ from tests.system.integration.support import SERVERS
 pytestmark = pytest.mark.timeout(120)
 
 TIMEOUT_S: Final = 20
-Background = Callable[[Callable[[], Any]], Any]
+type Background = Callable[[Callable[[], Any]], Any]
 
 
 def client_of(member: Member, **options: Any) -> Any:

@@ -1,7 +1,5 @@
 """Recovery from the loss of members, data and whole clusters, with real processes."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from functools import partial

@@ -1,7 +1,5 @@
 """`--join` with `--initial-cluster`: the first start, lost disks, and waiting."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from functools import partial

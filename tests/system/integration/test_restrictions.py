@@ -1,7 +1,5 @@
 """The programs on a locked-down host, as a user without a name; confd has its own such tests."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -4,8 +4,6 @@ The recorded cases cover what their authors thought of; this test looks for the 
 is newer than the reference, so known differences (etcd-2.3.8.md, section 14) are not requested.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re
@@ -32,7 +30,7 @@ PARAMETERS: Final = ("recursive", "sorted", "quorum", "dir", "stream", "refresh"
 
 IN_ORDER: Final = re.compile(r"\d{20}$")
 
-Request = tuple[str, str, dict[str, str] | None]
+type Request = tuple[str, str, dict[str, str] | None]
 
 
 def random_path(rng: random.Random) -> str:

@@ -4,8 +4,6 @@ Both faults cancel the receiving coroutine, whose cleanup can behave differently
 compiled. The members run the build that pytest imports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Member processes with TLS: peers connect, unknown clients are rejected, certificates reload."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The Docker and Kubernetes of `make containers`: private ones, unless the user names others."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

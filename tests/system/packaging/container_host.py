@@ -4,8 +4,6 @@ It has a route to other machines only while it builds the image. Its processes a
 the process that started it. The logs of its daemons stay in `changes/var/log` of its directory.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs the manual's commands on a Docker or a Kubernetes, and checks acknowledged writes."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import subprocess

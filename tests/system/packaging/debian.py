@@ -5,8 +5,6 @@ every package that apt installs must be in its cache. The hosts share this machi
 its settings are read-only for them. They have no udev and no block devices.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shlex

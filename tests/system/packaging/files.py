@@ -1,7 +1,5 @@
 """Reads the files in `packaging`, and the names of the settings and metrics that they may use."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Units under real systemd that a restart of fleetd must leave alone."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.cluster.members import wait_until

@@ -1,7 +1,5 @@
 """The alerts and cases that `test_incidents.py` does not stage, with invented samples."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

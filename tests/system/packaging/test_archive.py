@@ -1,7 +1,5 @@
 """The parts of the archive's build that need no download; test_distributions.py has the rest."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

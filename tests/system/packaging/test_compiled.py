@@ -1,7 +1,5 @@
 """The compiled build: setup.py's list, and the patterns that mypyc is known to miscompile."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -3,8 +3,6 @@
 The tests use the packages that `make deb` builds in dist.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 The programs that read these files are not needed; where systemd is installed, it checks the units.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import re

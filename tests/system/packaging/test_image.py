@@ -1,7 +1,5 @@
 """The container image and the Compose files under Docker, with the commands of the manual."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The rules that the Kubernetes manifests must keep. `test_pods.py` runs the manifests."""
 
-from __future__ import annotations
-
 import yaml
 
 from kvraft.server.bootstrap import sizing

@@ -1,7 +1,5 @@
 """The manual names flags, files, metrics and pages that exist."""
 
-from __future__ import annotations
-
 import re
 import statistics
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The versions in constraints.txt and setup.cfg install on the systems that kvraft supports."""
 
-from __future__ import annotations
-
 import ast
 import configparser
 import re

@@ -3,8 +3,6 @@
 The tests share one installation, and each leaves three healthy members.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

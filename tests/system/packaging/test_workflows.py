@@ -1,7 +1,5 @@
 """The GitHub workflows run the same make targets that developers run, and publish safely."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import subprocess

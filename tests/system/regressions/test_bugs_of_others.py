@@ -4,8 +4,6 @@ Each bug names the tests that would fail if we had it too, and the mutants that 
 nearest bug that our design allows) and are caught.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ id of a member, `{tmp}` a scratch directory, `{closed}` a port without a listene
 first member's client URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -62,7 +60,7 @@ class Wait(NamedTuple):
 # A real etcd accepts no new members before its peers have been connected for five seconds.
 CONNECTED_S: Final = 5.5
 
-Step = Run | Watch | Join | Stop | Fill | Wait | Learn
+type Step = Run | Watch | Join | Stop | Fill | Wait | Learn
 
 
 class Script(NamedTuple):

@@ -4,8 +4,6 @@ Ids, ports, times and paths are replaced by placeholders. Indices are counted fr
 first command, so that each index that a command consumes is visible.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import re

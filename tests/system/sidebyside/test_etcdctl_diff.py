@@ -9,8 +9,6 @@ Left out: `backup` by Debian's program, which reads the files of its own server 
 (`kvraftctl backup` is for those of kvraft), and `import`, which that program does not have.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

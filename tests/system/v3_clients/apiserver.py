@@ -1,7 +1,5 @@
 """A real kube-apiserver that stores its objects in a cluster."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import urllib.request
@@ -23,7 +21,7 @@ users: [{{name: test, user: {{client-certificate: "{key}", client-key: "{key}"}}
 contexts: [{{name: test, context: {{cluster: test, user: test}}}}]
 current-context: test
 """
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 
 class ApiServer:
@@ -92,7 +90,7 @@ class ApiServer:
         """409 means that an attempt with an unknown outcome was applied."""
         return self.retry("POST", path, {"metadata": {"name": name}, **fields}, 201, 409)
 
-    def watch(self, path: str, version: str) -> Generator[tuple[str, Object], None, None]:
+    def watch(self, path: str, version: str) -> Generator[tuple[str, Object]]:
         """Yield the events after a version; resumes after server errors, as an informer does."""
         handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(0, self.context)
         while True:

@@ -1,7 +1,5 @@
 """Members with the v3 API, and the programs that use them; both are stopped after the test."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

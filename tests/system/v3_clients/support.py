@@ -1,7 +1,5 @@
 """Finds the installed clients, and reads and writes v3 keys without any of them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from base64 import b64encode
@@ -16,7 +14,7 @@ from tests.system.integration.patroni import as_owner
 
 TIMEOUT_S: Final = 300.0  # kube-apiserver starts slowly on a busy machine
 
-StartProgram = Callable[..., Callable[[], None]]
+type StartProgram = Callable[..., Callable[[], None]]
 
 
 def installed(path: str, installer: str) -> Path:

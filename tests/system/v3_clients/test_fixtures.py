@@ -1,7 +1,5 @@
 """The pytest fixtures with real v3 clients, and beside libraries that patch a test's process."""
 
-from __future__ import annotations
-
 import os
 import sysconfig
 from pathlib import Path

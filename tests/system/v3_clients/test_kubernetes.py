@@ -4,8 +4,6 @@ ConfigMaps are served from its watch cache, which depends on watches and progres
 have no cache here, so each of their lists and watches reaches a member.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path

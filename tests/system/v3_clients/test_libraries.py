@@ -3,8 +3,6 @@
 Before changing a pinned version, read its suite for fixed ports, default endpoints and pgrep.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

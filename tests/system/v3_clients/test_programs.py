@@ -1,7 +1,5 @@
 """Patroni, Traefik and CoreDNS work, and keep working when the Raft leader is killed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from itertools import pairwise
@@ -101,7 +99,7 @@ def test_coredns_serves_new_records_after_the_leader_is_killed(
         query = dns.message.make_query("www.example.test", "A")
         try:
             answer = dns.query.tcp(query, LOCALHOST, timeout=10, port=port).answer
-        except (dns.exception.Timeout, EOFError):
+        except dns.exception.Timeout, EOFError:
             return False
         return {record.address for records in answer for record in records} == set(hosts)
 

@@ -1,7 +1,5 @@
 """A cluster of replicas in virtual time, with real data directories."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The findings of `kvraft --check`."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -382,7 +382,7 @@ def test_logged_passwords_get_the_same_hash_on_all_members(replay, tmp_path):
 @pytest.mark.parametrize("flags", [(), ("--committed-only",)])
 def test_one_restore_brings_v2_and_v3_and_lists_uncommitted_writes(run, tmp_path, flags):
     requests = write(b"/1/k", b"v2"), logged_put(b"a"), logged_put(b"late")
-    build(tmp_path / "etcd", [*map(entry, (1, 2, 3), requests), commit(1), commit(2)])
+    build(tmp_path / "etcd", [*map(entry, (1, 2, 3), requests, strict=True), commit(1), commit(2)])
     before = contents(tmp_path / "etcd")
     done = run("restore", tmp_path / "etcd/member", "--data-dir", tmp_path / "new", *flags)
     assert "entry 3: v3 put late" in done.err

@@ -1,7 +1,5 @@
 """The commands that `kvraft dev` takes, on a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The output of `kvraft dev` at a terminal and in a pipe."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

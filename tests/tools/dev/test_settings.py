@@ -1,7 +1,5 @@
 """The arguments and ports of `kvraft dev`."""
 
-from __future__ import annotations
-
 import io
 import os
 import socket

@@ -1,7 +1,5 @@
 """The screen, the line editor and the keyboard of `kvraft dev`."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

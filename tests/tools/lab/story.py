@@ -10,8 +10,6 @@ Each host has routes of its operator, which must survive. Its daemons reach the 
 TLS, and must continue without a restart after the CA has been replaced.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The parts of the stand-in for docker that need no network."""
 
-from __future__ import annotations
-
 import json
 import os
 

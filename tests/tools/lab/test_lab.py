@@ -1,7 +1,5 @@
 """A real lab of one host."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The arguments of `kvraft lab`, its cloud-configs, and the commands of its hosts."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

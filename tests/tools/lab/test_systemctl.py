@@ -1,7 +1,5 @@
 """`systemctl` of a lab's host."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

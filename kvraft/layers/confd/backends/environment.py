@@ -1,7 +1,5 @@
 """Keys from environment variables: `APP_DB_HOST` is `/app/db/host`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 

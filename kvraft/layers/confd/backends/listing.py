@@ -1,7 +1,5 @@
 """The interface of all backends: listings of keys, and their changes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -19,7 +17,7 @@ class Closed(Exception):
     """The backend was closed, so there will be no more changes."""
 
 
-Digests = Mapping[str, int | None]
+type Digests = Mapping[str, int | None]
 """For each wanted key, a hash of it and of all keys below it; None or no entry if it is missing."""
 
 
@@ -46,10 +44,10 @@ class Change(NamedTuple):
         )
 
 
-NextChange = Callable[[float | None], Change | None]
+type NextChange = Callable[[float | None], Change | None]
 """Waits at most so many seconds for a change; None if there was none. Raises Closed."""
 
-Read = Callable[[Sequence[str]], Listing]
+type Read = Callable[[Sequence[str]], Listing]
 """Like `Backend.read`."""
 
 

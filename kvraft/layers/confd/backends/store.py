@@ -5,16 +5,14 @@ requests to one member. Any response but a simple success loads the client, whic
 TLS, passwords and retries.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.client import requests, responses
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
@@ -42,12 +40,11 @@ from kvraft.lib.http.message import (
     encode_end_to_end_headers,
 )
 from kvraft.lib.program import watchdog
-
-if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-
-    from kvraft.client.client import Client
-    from kvraft.client.sync_recipes import SyncLock
+lazy from kvraft.client.client import Client, allow_slow_reads
+lazy from kvraft.client.loopthread import Portal
+lazy from kvraft.client.sync import SyncClient
+lazy from kvraft.client.sync_recipes import SyncLock
+lazy from kvraft.client.watcher import resync_on_reconnect
 
 # The timeout of `get_once`. It is short, because a failed read is repeated with the client library,
 # which can try the other members.
@@ -67,10 +64,6 @@ class _ClientThread:
     """A client in a thread of its own."""
 
     def __init__(self, client: Client) -> None:
-        from kvraft.client.client import allow_slow_reads
-        from kvraft.client.loopthread import Portal
-        from kvraft.client.sync import SyncClient
-
         self.client = allow_slow_reads(client)
         self.portal = Portal("confd-client")
         self.portal.submit(watchdog.watch_loop)
@@ -127,8 +120,6 @@ class _Feed:
                 self._followers.remove(follower)
 
     async def _listen(self, client: Client, key: str) -> None:
-        from kvraft.client.watcher import resync_on_reconnect
-
         end: Exception = Closed()
         try:
             watch = client.watch(key, recursive=True, after_index=self._index)
@@ -378,7 +369,7 @@ def get_once(url: str, target: str) -> ApiResponse | None:
             return ApiResponse(
                 head.status, Headers(encode_end_to_end_headers(head.fields)), body, url
             )
-    except (ConnectError, ConnectionLost):
+    except ConnectError, ConnectionLost:
         return None
 
 

@@ -4,8 +4,6 @@ They use the `Host` protocol, which `renderer.SystemHost` implements. `datetime`
 whose `.Format` takes a Go layout: the time 2006-01-02 15:04:05 -0700 in the desired format.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta

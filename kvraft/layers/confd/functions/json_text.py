@@ -5,8 +5,6 @@ parsed again to get Go's message. Numbers become floats, as in Go. Jinja2 templa
 Python does, and so get whole numbers as integers.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

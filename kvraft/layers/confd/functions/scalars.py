@@ -1,7 +1,5 @@
 """Template functions for strings, paths, base64, booleans and wrapping 64-bit integers."""
 
-from __future__ import annotations
-
 import operator
 import posixpath
 import re

@@ -5,8 +5,6 @@ writes. While the store is unreachable, only this machine's own units can be que
 decide what is allowed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re
@@ -64,7 +62,7 @@ MAX_BODY_BYTES: Final = 1 << 20
 SYNC_TIMEOUT_S: Final = 2.0
 SERVER: Final = f"fleetd/{FLEET_VERSION}"
 STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+type Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 

@@ -1,7 +1,5 @@
 """The discovery document that client generators read, byte for byte the original's. Pure."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final, NamedTuple
 

@@ -4,13 +4,11 @@ Like the original, it omits empty fields and sorts fields by name. Invalid docum
 with the messages of Go's decoder, which users search for.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import struct
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
@@ -20,8 +18,7 @@ from kvraft.lib.go import gojson
 # A page token holds the page size and the page number in 16 bits each.
 MAX_TOKEN_NUMBER: Final = 0xFFFF
 
-Document = dict[str, Any]
-T = TypeVar("T")
+type Document = dict[str, Any]
 _TOKEN: Final = struct.Struct("<HH")  # limit, page
 _BASE64_PREFIX: Final = re.compile(r"[\w-]*", re.ASCII)
 
@@ -177,7 +174,7 @@ def encode_page_token(page: int, limit: int) -> str:
     return base64.urlsafe_b64encode(_TOKEN.pack(limit, page)).decode()
 
 
-def paginate(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], str]:
+def paginate[T](entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], str]:
     """Return one page and the token of the next, which is "" after the last page.
 
     As in the original, a full last page is followed by an empty one.

@@ -6,14 +6,12 @@
 instead. Invariant: a rejected request changes nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from types import MappingProxyType
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import names, requirements, unit_file
@@ -23,7 +21,6 @@ from kvraft.layers.fleet.records import encode_json
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.quoting import quote
 
-T = TypeVar("T")
 ROOTS: Final = ("/fleet/v1", "/v1-alpha")
 JSON: Final = "application/json"
 # The machine ID and the metadata name become components of a key, so neither may be `.` or `..`.
@@ -69,7 +66,7 @@ class SetMetadata(NamedTuple):
     value: str | None
 
 
-Change = Submit | SetDesiredState | Destroy | SetMetadata
+type Change = Submit | SetDesiredState | Destroy | SetMetadata
 
 
 class ApiResponse(NamedTuple):
@@ -180,7 +177,7 @@ def _require_method(request: ApiRequest, *methods: str) -> None:
         raise RequestRejected(HTTPStatus.METHOD_NOT_ALLOWED, message)
 
 
-def _page_response(
+def _page_response[T](
     query: Mapping[str, Sequence[str]],
     limit: int,
     name: str,
@@ -194,7 +191,7 @@ def _page_response(
     )
 
 
-def _sorted_values(entries: Mapping[str, T]) -> list[T]:
+def _sorted_values[T](entries: Mapping[str, T]) -> list[T]:
     return [entries[name] for name in sorted(entries)]
 
 

@@ -1,7 +1,5 @@
 """The API's listeners: the configured address, and sockets inherited from systemd."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

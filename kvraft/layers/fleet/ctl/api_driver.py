@@ -3,13 +3,11 @@
 Error messages are those of the original fleetctl, which scripts and users rely on.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
 from collections.abc import Collection, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvraft.client.codec import JSON
 from kvraft.layers.fleet import requirements
@@ -34,11 +32,9 @@ from kvraft.layers.fleet.start_job import StartJob
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
 from kvraft.lib.cli.url import Url, encode_form
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.tunnel import Tunnel
-    from kvraft.lib.cli.http import Transport
-    from kvraft.lib.http.message import Response
+lazy from kvraft.layers.fleet.ctl.tunnel import Tunnel
+lazy from kvraft.lib.cli.http import Transport
+lazy from kvraft.lib.http.message import Response
 
 ROOT: Final = "/fleet/v1"
 KVRAFT_ROOT: Final = "/kvraft/v1"  # kvraft's extensions
@@ -221,7 +217,7 @@ def _decode_response(response: Response) -> dict[str, Any]:
         return {}
     try:
         found = json.loads(response.body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict):
         raise DriverError("the response is not a JSON object; check that --endpoint is a fleetd")
@@ -235,7 +231,7 @@ def _raise_for_status(response: Response) -> None:
     text = response.body.decode("utf-8", "replace")
     try:
         message = json.loads(text)["error"]["message"]
-    except (ValueError, RecursionError, LookupError, TypeError):
+    except ValueError, RecursionError, LookupError, TypeError:
         raise ApiError(
             f"googleapi: got HTTP response code {response.status} with body: {text}",
             response.status,

@@ -4,27 +4,21 @@ Pure, except for `print_list`. Scripts split these lines at tabs, so the number 
 the interface: a column is one character wider than its longest cell, rounded up to a tab stop.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
-from kvraft.layers.fleet.model import SHORT_ID_LENGTH
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, Machine
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, Failure
 from kvraft.lib.quoting import quote
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
-    from kvraft.layers.fleet.model import Machine
-    from kvraft.lib.cli.flags import Flags
+lazy from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.lib.cli.flags import Flags
 
 TAB_WIDTH: Final = 8
 EMPTY_CELL: Final = "-"
 SHORT_HASH_LENGTH: Final = 7
 
-Row = TypeVar("Row")
-Columns = Mapping[str, Callable[[Row, bool], str]]
+type Columns[Row] = Mapping[str, Callable[[Row, bool], str]]
 """The formatter of each column; its second argument is the value of `--full`."""
 
 
@@ -60,7 +54,7 @@ def format_metadata(metadata: Mapping[str, str]) -> str:
     return ",".join(f"{key}={value}" for key, value in sorted(metadata.items())) or EMPTY_CELL
 
 
-def print_list(
+def print_list[Row](
     context: Context,
     flags: Flags,
     columns: Columns[Row],
@@ -87,7 +81,7 @@ def print_list(
     return 0
 
 
-def _parse_fields(fields: str, columns: Columns[Row]) -> list[str]:
+def _parse_fields[Row](fields: str, columns: Columns[Row]) -> list[str]:
     if not fields:
         raise Failure("Must define output format\n", BAD_ARGUMENTS)
     names = fields.split(",")

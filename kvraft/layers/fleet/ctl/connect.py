@@ -1,9 +1,8 @@
 """Creates the driver that the global options select. Each driver is imported only when needed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import ssl
 
 from kvraft.layers.fleet.ctl.driver import Driver
 from kvraft.layers.fleet.ctl.table import DEFAULT_ENDPOINT
@@ -11,13 +10,15 @@ from kvraft.lib.cli.errors import BAD_ARGUMENTS, ConfigError, Failure
 from kvraft.lib.cli.url import Url, UrlError, parse_url
 from kvraft.lib.go.url import with_scheme
 from kvraft.lib.quoting import quote
-
-if TYPE_CHECKING:
-    import ssl
-
-    from kvraft.layers.fleet.ctl.tunnel import Tunnel
-    from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.cli.tls import TlsFiles
+lazy from kvraft.client.client import Client
+lazy from kvraft.layers.fleet.ctl.api_driver import ApiDriver
+lazy from kvraft.layers.fleet.ctl.ssh import SshError
+lazy from kvraft.layers.fleet.ctl.store_driver import StoreDriver
+lazy from kvraft.layers.fleet.ctl.tunnel import Tunnel, read_ssh_options
+lazy from kvraft.layers.fleet.records import KeyLayout
+lazy from kvraft.lib.cli.flags import Flags
+lazy from kvraft.lib.cli.http import Transport, unix_socket
+lazy from kvraft.lib.cli.tls import TlsFiles, make_context
 
 # Without --driver, the etcd driver is used if the first endpoint has one of these ports.
 STORE_PORTS: Final = (2379, 4001)
@@ -54,9 +55,6 @@ def _driver_kind(endpoint: str) -> str:
 
 
 def _create_api_driver(options: Flags, endpoint: str) -> Driver:
-    from kvraft.layers.fleet.ctl.api_driver import ApiDriver
-    from kvraft.lib.cli.http import Transport, unix_socket
-
     url = parse_url(endpoint.partition(",")[0])
     timeout_s = options.seconds("request-timeout")
     if url.scheme in ("unix", "file"):
@@ -75,10 +73,6 @@ def _create_api_driver(options: Flags, endpoint: str) -> Driver:
 
 
 def _create_store_driver(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Driver:
-    from kvraft.client.client import Client
-    from kvraft.layers.fleet.ctl.store_driver import StoreDriver
-    from kvraft.layers.fleet.records import KeyLayout
-
     files = tls_files(options)
     if tunnel := _open_tunnel(options, endpoints, tcp=True):
         endpoints = f"{parse_url(endpoints.partition(',')[0]).scheme}://{tunnel.address}"
@@ -98,9 +92,6 @@ def _open_tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel
     """Open a tunnel to the first endpoint if --tunnel is given. Raises Failure."""
     if not options.text("tunnel"):
         return None
-    from kvraft.layers.fleet.ctl.ssh import SshError
-    from kvraft.layers.fleet.ctl.tunnel import Tunnel, read_ssh_options
-
     url = parse_url(endpoints.partition(",")[0])
     host, port = url.address
     target = url.path if url.scheme == "unix" else f"{f'[{host}]' if ':' in host else host}:{port}"
@@ -112,14 +103,10 @@ def _open_tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel
 
 
 def _tls_context(options: Flags) -> ssl.SSLContext:
-    from kvraft.lib.cli.tls import make_context
-
     return make_context(tls_files(options))
 
 
 def tls_files(options: Flags) -> TlsFiles:
-    from kvraft.lib.cli.tls import TlsFiles
-
     names = ("ca", "cert", "key")
     return TlsFiles(
         *(options.text(f"{name}-file") or options.text(f"etcd-{name}file") for name in names)

@@ -1,17 +1,13 @@
 """The context of a command: options, streams, and the fleet."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
+from typing import Final, NamedTuple, TextIO
 
 from kvraft.lib.cli.flags import Flags
+lazy from kvraft.layers.fleet.ctl.driver import Driver
 
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.driver import Driver
-
-Connect = Callable[[Flags, Callable[[str], None]], "Driver"]
+type Connect = Callable[[Flags, Callable[[str], None]], Driver]
 """Creates the driver that the options select; its second argument prints warnings."""
 
 

@@ -1,7 +1,5 @@
 """The interface through which commands read and change a fleet; see `connect` for the choice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple, Protocol
 
@@ -14,7 +12,7 @@ LATE_CHANGE_ADVICE: Final = (
     "it may still take effect, even after a later command, so check the unit or machine afterwards"
 )
 
-Write = Callable[[bytes], object]
+type Write = Callable[[bytes], object]
 
 
 class DriverError(KvraftError):

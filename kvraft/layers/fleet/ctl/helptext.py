@@ -1,7 +1,5 @@
 """The help of fleetctl. Pure: the table of commands in, text out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

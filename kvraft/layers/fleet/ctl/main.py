@@ -3,12 +3,11 @@
 Bad usage is exit status 2, anything else that goes wrong 1.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NoReturn, TextIO
+from typing import Final, NoReturn, TextIO
+lazy from difflib import get_close_matches
 
 from kvraft.layers.fleet.ctl.context import REAL_TIME, Clock, Connect, Context
 from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, LEGACY_FLAGS, PROGRAM, VERSION
@@ -16,9 +15,10 @@ from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.cli.flags import Command, Flags, Parsed, parse
 from kvraft.lib.cli.process import run_and_exit
 from kvraft.lib.quoting import quote
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.driver import Driver
+lazy from kvraft.layers.fleet.ctl import helptext
+lazy from kvraft.layers.fleet.ctl.connect import connect
+lazy from kvraft.layers.fleet.ctl.driver import Driver
+lazy from kvraft.lib.cli.sanitize import sanitized
 
 _COMMON_FLAGS: Final = (*GLOBAL_FLAGS, *LEGACY_FLAGS)
 _ACTION_FLAGS: Final = ("help", "version")  # actions, so not settable by a variable
@@ -65,8 +65,6 @@ def run(
 ) -> int:
     """Run one command, and return its exit status."""
     if stdout.isatty() or stderr.isatty():
-        from kvraft.lib.cli.sanitize import sanitized
-
         stdout, stderr = sanitized(stdout), sanitized(stderr)
 
     def make_context(options: Flags) -> Context:
@@ -144,21 +142,15 @@ def find_command(name: str) -> Command:
 
 
 def _similar_commands(name: str) -> list[str]:
-    from difflib import get_close_matches
-
     return get_close_matches(name, [command.name for command in COMMANDS], n=1)
 
 
 def _print_help(words: Sequence[str], out: TextIO) -> int:
-    from kvraft.layers.fleet.ctl import helptext
-
     out.write(helptext.command_help(find_command(words[0])) if words else helptext.program_help())
     return SUCCESS
 
 
 def _connect(options: Flags, warn: Callable[[str], None]) -> Driver:
-    from kvraft.layers.fleet.ctl.connect import connect
-
     return connect(options, warn)
 
 

@@ -3,14 +3,12 @@
 Meanwhile it prints why a unit cannot be placed, and on a terminal also the progress of units.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.columns import machine_label, short_id
@@ -19,9 +17,8 @@ from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, Failure
 from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft.lib.quoting import escape_controls
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.layers.fleet.constraints import rejection_reasons
+lazy from kvraft.layers.fleet.ctl.context import Context
 
 # fleetctl exits with this status if a unit is not in the state that the command awaits or needs.
 EXIT_NOT_REACHED: Final = 1
@@ -331,8 +328,6 @@ def describe(fleet: Fleet, unit: Unit) -> str:
 
 def _format_rejections(fleet: Fleet, unit: Unit) -> str:
     """Format the reasons why all machines reject a unit, one per line; "" if one accepts it."""
-    from kvraft.layers.fleet.constraints import rejection_reasons
-
     found = rejection_reasons(fleet, unit)
     if len(found) < len(fleet.machines):
         return ""

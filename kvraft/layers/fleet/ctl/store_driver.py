@@ -4,11 +4,9 @@ Each call reads everything at once, so the result is consistent. Changes that a 
 must be rejected here, too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
+from typing import Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound, OutcomeUnknown, Unauthorized
@@ -24,15 +22,10 @@ from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.quoting import quote
 from kvraft.lib.versions import FLEET_VERSION
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.tunnel import Tunnel
+lazy from kvraft.layers.fleet.ctl.tunnel import Tunnel
 
 _VERSION: Final = re.compile(r"v?([0-9]+)\.([0-9]+)\.([0-9]+)")
 _BANNER_RULE: Final = "#" * 68
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class StoreDriver:
@@ -105,7 +98,9 @@ class StoreDriver:
         view.apply(Resync(result.node, result.etcd_index, "read"))
         return view.fleet()
 
-    def _call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _call[**P, T](
+        self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         try:
             return self._portal.call(function, *args, **kwargs)
         except Unauthorized as error:

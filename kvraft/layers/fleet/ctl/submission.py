@@ -7,11 +7,9 @@ change a unit.
 The caller creates what `new_files` returns. Invariant: errors are found before anything is created.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import names, requirements, unit_file
@@ -19,9 +17,7 @@ from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.unit_file import UnitFile, UnitFileError, parse
 from kvraft.lib.quoting import quote
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.layers.fleet.ctl.context import Context
 
 # A larger unit file is rejected. The limit is generous: real unit files have a few KB.
 MAX_BYTES: Final = 1 << 20
@@ -70,7 +66,7 @@ def read_bytes(path: str) -> bytes | None:
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise UnitSourceError(f"{path}: {(error.strerror or str(error)).lower()}") from None

@@ -4,8 +4,6 @@ The original's tunnel runs `fleetctl fd-forward` on the host. This one lets ssh 
 the host needs no fleetctl.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import shutil
@@ -13,12 +11,10 @@ import socket
 import subprocess
 import tempfile
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.layers.fleet.ctl import ssh
-
-if TYPE_CHECKING:
-    from kvraft.lib.cli.flags import Flags
+lazy from kvraft.lib.cli.flags import Flags
 
 CHUNK_BYTES: Final = 64 << 10
 # How long to wait for a response to start after EOF on stdin. fleetd may take seconds to respond.

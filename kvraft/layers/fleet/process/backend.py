@@ -9,8 +9,6 @@ A unit may depend on other units of the same machine. Any other service that it 
 all units that are not services. Invariant: a unit never runs twice, whichever process was killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -18,7 +16,7 @@ import os
 import subprocess
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from kvraft.layers.fleet import unit_file
 from kvraft.layers.fleet.backend import BAD_UNIT_STATE, NOT_FOUND, BackendError, RunState
@@ -43,8 +41,6 @@ from kvraft.layers.fleet.unit_file import UnitFile
 # A status ends with this many journal lines, as in systemctl.
 STATUS_LINES: Final = 10
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 DEFAULT_PRESENT_UNITS: Final = tuple(
     "docker.service etcd.service etcd2.service flanneld.service fleet.service *.target *.socket "
@@ -55,7 +51,7 @@ DEFAULT_PRESENT_UNITS: Final = tuple(
 _INHERITED_VARIABLES: Final = ("PATH", "LANG", "HOME")
 
 
-def _in_thread(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+def _in_thread[**P, T](function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Make a blocking function run in a thread. An error, such as a full disk, affects one unit."""
 
     async def call(*arguments: P.args, **named: P.kwargs) -> T:

@@ -4,8 +4,6 @@ Processes started here are tracked individually; their descendants, and those th
 left, count as the rest. Must not know in which order anything happens.
 """
 
-from __future__ import annotations
-
 import codecs
 import glob
 import os

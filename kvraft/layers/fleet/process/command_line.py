@@ -4,8 +4,6 @@ No shell is involved. `parse` reads a line of a unit file once; `arguments` buil
 vector at each start, because variables may have changed. Pure.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final

@@ -4,8 +4,6 @@
 unit's dependencies follow from the relations of all units.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter

@@ -9,8 +9,6 @@ runs is supported or rejected. One that only affects speed or accounting is harm
 rejected directive may be set to `no`, which is the behavior anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ step and exits with systemd's code for it. Privileges are dropped last, since th
 them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import grp
 import os

@@ -1,7 +1,5 @@
 """Exit codes and signals in systemd's notation: `75/TEMPFAIL`, `killed`, `RTMIN+3`. Pure data."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Mapping

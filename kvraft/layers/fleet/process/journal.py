@@ -6,8 +6,6 @@ Each line names the program that wrote it; `systemd` writes the unit's events, i
 users search for. Must not know how journals are displayed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

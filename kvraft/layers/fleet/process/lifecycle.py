@@ -11,8 +11,6 @@ state, and most leave the state unchanged.
 `waiting`, which systemd shows as `dead`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """Translates ProtectSystem=, ReadOnlyPaths=, BindPaths= and the like into mounts. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

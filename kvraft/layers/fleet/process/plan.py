@@ -5,8 +5,6 @@ ignored, and missing ones get their default. Field names are the keys of that fi
 change. Quick to import, for the sake of runners.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The runner is a subreaper, so every process of a unit is its descendant and none
 Processes that a previous runner left are found by a mark in their environment.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select
@@ -98,7 +96,7 @@ def _find_by_environment(matches: Callable[[bytes], bool]) -> Iterator[int]:
         try:
             if matches(_read_environment(pid)) and pid != os.getpid():
                 yield pid
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             continue
 
 

@@ -4,8 +4,6 @@ A runner holds its unit's control pipe open; when that closes, other runners kno
 (see `unit_directory`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

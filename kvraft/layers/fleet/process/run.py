@@ -4,8 +4,6 @@
 file is written after each iteration.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

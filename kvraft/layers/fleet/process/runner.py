@@ -10,8 +10,6 @@ Invariants: when the control pipe closes, the status says how the unit ended. A 
 nothing after its start, since an upgrade may replace the files while it runs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ Users and scripts rely on these texts, so they must not change. Reads no files: 
 data. Times are in the process's time zone.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Mapping

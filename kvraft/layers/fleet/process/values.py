@@ -5,12 +5,10 @@ An error names the directive and what was expected. `directives` lists the direc
 defines their meaning.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import BackendError
@@ -18,8 +16,6 @@ from kvraft.layers.fleet.process import command_line, directives, exit_status
 from kvraft.layers.fleet.process.conditions import parse_size
 from kvraft.layers.fleet.process.plan import Command, ExitStatusSet
 from kvraft.layers.fleet.unit_file import UnitFile
-
-T = TypeVar("T")
 
 _BOOLEANS: Final = {
     **dict.fromkeys(("1", "yes", "y", "true", "t", "on"), True),
@@ -84,14 +80,14 @@ class Values:
     def expand_specifiers(self, text: str) -> str:
         return command_line.expand(text, self._specifiers)
 
-    def parse(self, name: str, read: Callable[[str], T], value: str) -> T:
+    def parse[T](self, name: str, read: Callable[[str], T], value: str) -> T:
         """Parse a value with `read`. Raises BackendError."""
         try:
             return read(value)
         except (ValueError, CallerError) as error:
             raise BackendError(f"{name}={value}: {error}") from None
 
-    def parse_last(self, name: str, read: Callable[[str], T], default: T) -> T:
+    def parse_last[T](self, name: str, read: Callable[[str], T], default: T) -> T:
         value = self.last_raw(name)
         return self.parse(name, read, value) if value else default
 

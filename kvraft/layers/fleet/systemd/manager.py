@@ -4,8 +4,6 @@ Connects on demand, and again after systemd or the bus has restarted. Must not k
 Invariant: every failed call raises SystemdError, and every call has a timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

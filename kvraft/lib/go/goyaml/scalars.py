@@ -4,15 +4,13 @@ The rules are neither YAML 1.1 nor 1.2: `22:22` and dates are strings, `y` is tr
 `0o644` are octal, and `1e3` is a number only with the sign that YAML 1.1 requires, `1e+3`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from base64 import b64decode
 from decimal import Decimal
 from typing import Final
 
-Value = None | bool | int | float | str
+type Value = None | bool | int | float | str
 
 TAG: Final = "tag:yaml.org,2002:"
 _WORDS: Final[dict[str, Value]] = {

@@ -7,8 +7,6 @@ Everything beyond the language itself is a function, declared with `function` fr
 errors in a template or its data are `TemplateError`s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@
 `confd/functions`. Error messages are Go's.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote_plus

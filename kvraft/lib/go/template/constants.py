@@ -3,8 +3,6 @@
 Errors are `ValueError`s with Go's texts.
 """
 
-from __future__ import annotations
-
 import re
 from math import isinf
 from typing import Final, NamedTuple
@@ -110,7 +108,7 @@ def _real(source: str) -> float | None:
             real = float.fromhex(source.replace("_", ""))
         else:
             return None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return None if isinf(real) else real
 

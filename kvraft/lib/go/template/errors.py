@@ -1,7 +1,5 @@
 """Errors in templates: `TemplateError` for users, `ExecutionError` inside this package."""
 
-from __future__ import annotations
-
 from kvraft.errors import CallerError
 
 

@@ -6,12 +6,10 @@ that node, even if it is only a part of the invalid one.
 `execution` runs the statements, and `verbs` formats the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvraft.lib.go.template.errors import ExecutionError
 from kvraft.lib.go.template.nodes import (
@@ -90,7 +88,7 @@ class _Piped(Enum):
 
 
 _NOTHING: Final = _Piped.NOTHING
-Node: TypeAlias = Operand | Command | Call
+type Node = Operand | Command | Call
 
 
 def _short_circuit(decisive: bool) -> Function:

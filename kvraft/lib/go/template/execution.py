@@ -6,8 +6,6 @@ as Go lets them.
 `evaluation` computes the values, and `verbs` prints them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

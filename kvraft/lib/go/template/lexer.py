@@ -7,8 +7,6 @@ order, and so reports earlier errors first.
 Invariant: each character is examined a bounded number of times, so the time is linear.
 """
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum, auto
 from typing import Final, NamedTuple, NoReturn

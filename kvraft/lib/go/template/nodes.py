@@ -5,10 +5,7 @@ command consists of operands. Operands, commands, pipelines and calls have their
 characters from 0, and format themselves as in Go, for error messages.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from kvraft.lib.quoting import quote
 
@@ -119,7 +116,7 @@ class Pipeline:
         return declared + " | ".join(map(str, self.commands))
 
 
-Operand: TypeAlias = Constant | Nil | Dot | Field | Variable | Name | Chain | Pipeline
+type Operand = Constant | Nil | Dot | Field | Variable | Name | Chain | Pipeline
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,8 +182,8 @@ class Call:
         return f"{{{{template {quote(self.name)}{argument}}}}}"
 
 
-Statement: TypeAlias = Text | Action | If | With | Range | Break | Continue | Call
-Body: TypeAlias = tuple[Statement, ...]
+type Statement = Text | Action | If | With | Range | Break | Continue | Call
+type Body = tuple[Statement, ...]
 
 
 def _fields(names: tuple[str, ...]) -> str:

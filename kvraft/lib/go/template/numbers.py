@@ -3,8 +3,6 @@
 `verbs` adds widths, signs and padding.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from decimal import Decimal

@@ -6,8 +6,6 @@ is nested too deeply.
 `pipelines` parses the expressions in them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import dataclass, field
 

@@ -3,11 +3,9 @@
 `parser` parses the statements, such as `if`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container
-from typing import Final, TypeVar
+from typing import Final
 
 from kvraft.lib.go.template import constants
 from kvraft.lib.go.template.lexer import Cursor, Kind, Token
@@ -43,7 +41,6 @@ _OPERANDS: Final = frozenset(
         Kind.VARIABLE,
     )
 )
-_T = TypeVar("_T")
 
 
 class Declared:
@@ -191,7 +188,7 @@ class PipelineParser:
         read = constants.character if token.kind is Kind.CHARACTER else constants.number
         return Constant(at, text, *self._parse_literal(read, token))
 
-    def _parse_literal(self, read: Callable[[str], _T], token: Token) -> _T:
+    def _parse_literal[T](self, read: Callable[[str], T], token: Token) -> T:
         try:
             return read(token.text)
         except ValueError as error:

@@ -8,8 +8,6 @@ An invalid format string does not stop the rendering: the error appears in the o
 `verbs` formats the values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

@@ -9,8 +9,6 @@ value of `values.py` for `interface {}`, where nil and a missing value are both 
 value of `values.py`, or raises `FunctionError` where the Go function would return an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

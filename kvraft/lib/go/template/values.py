@@ -15,16 +15,13 @@ Where Go works on the bytes of a string (length, index, order), so does this pac
 No I/O. Invariant: every value that a template can refer to has one of these types.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from enum import Enum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from kvraft.lib.go.template.signatures import Function
+lazy from kvraft.lib.go.template.signatures import Function
 
 STRINGS: Final = "[]string"
 INTEGERS: Final = "[]int"

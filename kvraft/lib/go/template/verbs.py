@@ -7,8 +7,6 @@ The verbs for the address of a value (`%p`) and the bits of a float (`%b`, `%x`)
 implemented, and are treated as unknown verbs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final

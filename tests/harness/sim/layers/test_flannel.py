@@ -1,7 +1,5 @@
 """Regressions in which flannel hosts lost their routes to each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Overlapping commands explain only the states of orders that respect real time."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A watcher that receives other events than the rest is found, however the stream is split."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.base import Violation

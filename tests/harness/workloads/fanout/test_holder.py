@@ -1,7 +1,5 @@
 """The fanout's watchers resume with `waitIndex`, and record anomalies."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -1,7 +1,5 @@
 """The load with very many watchers: which watchers follow what, and how far they were behind."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The file backend: keys from YAML files, with values formatted as in confd."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.layers.confd.backends import documents

@@ -1,7 +1,5 @@
 """Merged changes, keys without their prefix, and keys from environment variables."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.layers.confd.backends.environment import Environment, select

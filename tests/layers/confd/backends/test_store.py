@@ -1,7 +1,5 @@
 """The store backend against a real server: reads, watches and locks."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

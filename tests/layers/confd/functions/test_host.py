@@ -1,7 +1,5 @@
 """The `datetime` template function and Go's time layouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.layers.confd.functions.host import Time, host_functions

@@ -1,7 +1,5 @@
 """JSON in templates, and Go's errors for invalid JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Functions that read keys."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

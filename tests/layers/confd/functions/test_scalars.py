@@ -1,7 +1,5 @@
 """Functions of strings, paths, integers and lists."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

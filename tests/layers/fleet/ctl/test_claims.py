@@ -3,8 +3,6 @@
 Each case begins with machine `a` alone accepting units; `open b` lets `b` accept units too.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import ExitStack, suppress

@@ -8,8 +8,6 @@ with the process backend. Their timing differs from the recording, so list comma
 the output matches.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@
 `interactions.txt` continues it for the nightly tier, and has the differences that the manual lists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

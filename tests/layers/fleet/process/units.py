@@ -73,7 +73,7 @@ def is_alive(pid):
     """Whether a process runs; a zombie does not count."""
     try:
         return bool(Path(f"/proc/{pid}/environ").read_bytes())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

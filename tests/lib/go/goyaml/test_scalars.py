@@ -1,7 +1,5 @@
 """Values of YAML scalars; each was recorded from go-yaml 2.2.1, built with Go 1.19."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

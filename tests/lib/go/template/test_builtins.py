@@ -1,7 +1,5 @@
 """The built-in template functions, called directly."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The values of constants in templates."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.lib.go.template.constants import Number, character, number, string

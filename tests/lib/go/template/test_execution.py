@@ -1,7 +1,5 @@
 """The execution of templates."""
 
-from __future__ import annotations
-
 import sys
 from collections import ChainMap
 from random import Random

@@ -1,7 +1,5 @@
 """Numbers as Go formats and parses them, and strings as bytes and characters."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

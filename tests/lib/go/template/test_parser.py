@@ -1,7 +1,5 @@
 """The template parser: syntax trees and syntax errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.lib.go.template.errors import TemplateError

@@ -1,7 +1,5 @@
 """`print`, `println` and `printf` produce the same output as in Go."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

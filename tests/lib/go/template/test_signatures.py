@@ -1,7 +1,5 @@
 """Functions with Go's declarations, and their arguments."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvraft.lib.go.template.nodes import Constant

@@ -1,18 +1,12 @@
 """`version`, `completion`, and the obsolete `verify`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, PROGRAM, VERSION
 from kvraft.lib.cli import completion as scripts
 from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
-from kvraft.lib.cli.flags import HELP
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
-    from kvraft.lib.cli.flags import Flags
+from kvraft.lib.cli.flags import HELP, Flags
+lazy from kvraft.layers.fleet.ctl.context import Context
 
 
 def version(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:

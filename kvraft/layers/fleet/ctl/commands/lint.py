@@ -4,13 +4,11 @@ systemd, if installed, validates [Service] and similar sections. This module che
 reads, and finds units that a fleet accepts but will never start, place, or place together.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.ctl import submission
@@ -19,10 +17,9 @@ from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib import system
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.go.globs import PatternError, translate
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
-    from kvraft.lib.cli.flags import Flags
+lazy from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.layers.fleet.process.service import rejection_reasons
+lazy from kvraft.lib.cli.flags import Flags
 
 WHOLE_FILE: Final = 0
 _ACTIVATING_TYPES: Final = ("timer", "socket", "path")  # units that start a service
@@ -73,7 +70,7 @@ def _verify_with_systemd(path: str) -> list[Finding]:
     command = ["systemd-analyze", "--man=no", "verify", path]
     try:
         ran = subprocess.run(command, capture_output=True, timeout=VERIFY_TIMEOUT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return []
     return parse_systemd_findings(path, ran.stderr.decode("utf-8", "replace").splitlines())
 
@@ -112,8 +109,6 @@ def findings(
     except unit_file.UnitFileError as error:
         found.append(Finding(WHOLE_FILE, str(error)))
     if name.endswith(".service") and not system.WINDOWS:
-        from kvraft.layers.fleet.process.service import rejection_reasons  # needs POSIX modules
-
         everywhere, without_systemd = rejection_reasons(name, file)
         if everywhere:
             found.append(Finding(_option_line(text, "ExecStart"), everywhere))

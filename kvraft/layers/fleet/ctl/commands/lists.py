@@ -1,9 +1,7 @@
 """`list-units`, `list-unit-files` and `list-machines`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.ctl.columns import (
     EMPTY_CELL,
@@ -16,12 +14,10 @@ from kvraft.layers.fleet.ctl.columns import (
 )
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd
 from kvraft.layers.fleet.ctl.polling import read_fleet
+from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, Failure
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
-    from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
-    from kvraft.lib.cli.flags import Flags
+lazy from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.lib.cli.flags import Flags
 
 
 class _StateRow(NamedTuple):

@@ -3,11 +3,9 @@
 Reasons and moves are the engine's: the same code runs here, on the same state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.layers.fleet import constraints, scheduler
 from kvraft.layers.fleet.ctl import ssh
@@ -33,10 +31,8 @@ from kvraft.layers.fleet.model import (
     UnitState,
 )
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
-    from kvraft.lib.cli.flags import Flags
+lazy from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.lib.cli.flags import Flags
 
 _SKIPPED: Final = "{} skipped: it is not running, and a move would start it"
 

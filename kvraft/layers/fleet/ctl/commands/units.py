@@ -3,11 +3,9 @@
 Each validates all its arguments first. It then waits only for the units that it changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.driver import DriverError
@@ -15,10 +13,8 @@ from kvraft.layers.fleet.ctl.polling import on_driver_error, wait, warn_of_unpla
 from kvraft.layers.fleet.ctl.submission import SubmissionRejected, new_files
 from kvraft.layers.fleet.model import DesiredState, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.ctl.context import Context
-    from kvraft.lib.cli.flags import Flags
+lazy from kvraft.layers.fleet.ctl.context import Context
+lazy from kvraft.lib.cli.flags import Flags
 
 
 class _Verb(NamedTuple):
