@@ -4,7 +4,6 @@ import gc
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -96,11 +95,10 @@ def test_member_does_not_import_optional_modules_at_startup(tmp_path: Path) -> N
         modules = loaded(member.log_file.read_text())
     assert "kvraft.server.lifecycle" in modules
     unused = (
-        "aiohappyeyeballs aiohttp bcrypt dataclasses decimal email encodings.idna http.client"
+        "aiohappyeyeballs aiohttp bcrypt decimal email encodings.idna http.client"
         " platform prometheus_client rich kvraft.server.api.profiling kvraft.client"
         " kvraft.server.discovery"
         " kvraft.lib.go.gojson kvraft.server.proxy kvraft.server.bootstrap.force_new_cluster"
         " kvraft.server.bootstrap.running_cluster kvraft.tools"
     )
-    by_asyncio = {"dataclasses"} if sys.version_info >= (3, 14) else set()
-    assert modules.intersection(unused.split()) <= by_asyncio
+    assert not modules.intersection(unused.split())

@@ -10,8 +10,6 @@ from typing import Final
 
 import pytest
 
-from tests.support.syntaxtree import parse
-
 ROOT: Final = Path(__file__).parent.parent
 MAX_LINE_CHARS: Final = 100
 MAX_MODULE_LINES: Final = 1000  # a longer module has more than one job
@@ -65,7 +63,7 @@ def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
 
 def style_violations(path: Path) -> list[str]:
     text = text_of(path)
-    tree = parse(text, str(path))
+    tree = ast.parse(text, str(path))
     lines = text.splitlines()
     violations = [
         f"{path}:{number}: {len(line)} characters"
@@ -100,13 +98,13 @@ def test_modules_follow_the_house_style() -> None:
 
 def test_comments_docstrings_and_blank_lines_do_not_lengthen_a_function() -> None:
     text = 'def f():\n    """Summary.\n\n    More."""\n\n    # A reason.\n    return 1  # a label\n'
-    assert code_lines(next(functions(parse(text))), text.splitlines()) == 2
+    assert code_lines(next(functions(ast.parse(text))), text.splitlines()) == 2
 
 
 def imported_test_modules(text: str) -> list[str]:
     """The test modules that this source imports, or imports names from."""
     names = []
-    for node in ast.walk(parse(text)):
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):
             names += [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
@@ -136,7 +134,7 @@ def limit_violations(path: Path) -> list[str]:
     lines = text_of(path).splitlines()
     limits = [
         node
-        for node in parse("\n".join(lines)).body
+        for node in ast.parse("\n".join(lines)).body
         if isinstance(node, ast.Assign | ast.AnnAssign)
     ]
     assert limits, path

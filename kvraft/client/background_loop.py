@@ -222,11 +222,6 @@ class _Loop(asyncio.SelectorEventLoop):
 
         return self.create_task(inline())
 
-    async def shutdown_default_executor(self, *timeout: Any) -> None:
-        # The shutdown needs a new thread, which Python 3.12 cannot start at interpreter exit.
-        with suppress(RuntimeError):
-            await super().shutdown_default_executor(*timeout)
-
 
 def _gevent() -> Any:
     """The gevent package if it has patched this process, otherwise None."""

@@ -121,9 +121,6 @@ def test_client_and_node_work_during_interpreter_shutdown(
         client, node = kvraft.SyncClient(url), kvraft.SyncNode(data)
         lock = client.claim(root + "/claim", "me").acquire()
         client.set(root + "/large", "1" + " " * 100_000)
-        starts_late = sys.version_info[:2] != (3, 12)  # 3.12 starts no threads at exit
-        if not starts_late:
-            node.start()
 
         async def read():
             async with kvraft.Client(url) as own:
@@ -132,8 +129,7 @@ def test_client_and_node_work_during_interpreter_shutdown(
         def work():
             threading.main_thread().join()
             client.mapping(root)["a"] = 2
-            if starts_late:
-                node.start()
+            node.start()
             print(int(client.get(root + "/large").value), asyncio.run(read()), node.health())
 
         threading.Thread(target=work).start()

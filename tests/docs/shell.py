@@ -28,8 +28,6 @@ done
 """
 # The pipe buffer of a screen, which may not be read for a while.
 _SCREEN_BYTES: Final = 1 << 18
-# A Python that was built with old C headers lacks this constant.
-_F_SETPIPE_SZ: Final = 1031
 _READ_BYTES: Final = 65536
 STOP_TIMEOUT_S: Final = 3.0
 
@@ -44,7 +42,7 @@ class Screen:
     def __init__(self) -> None:
         self._read, self._write = os.pipe()
         with contextlib.suppress(PermissionError):  # over the user's limit: keep the default
-            fcntl.fcntl(self._write, _F_SETPIPE_SZ, _SCREEN_BYTES)
+            fcntl.fcntl(self._write, fcntl.F_SETPIPE_SZ, _SCREEN_BYTES)
         os.set_blocking(self._read, False)
         self._text = b""
         self.closed = False

@@ -26,7 +26,6 @@ def send(server, path, token=None, **request):
         connection = HTTPConnection(server.host, server.port, timeout=60)
     else:
         context = ssl.create_default_context(cafile=server.ca_file)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
         if server.cert_file:
             context.load_cert_chain(server.cert_file, server.key_file)
         connection = HTTPSConnection("localhost", server.port, timeout=60, context=context)

@@ -28,8 +28,8 @@ _STRING: Final = re.compile(r'"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4
 _WORDS: Final = ("true", "false", "null")
 _UNEXPECTED_END: Final = "unexpected end of JSON input"
 _KINDS: Final = {str: "string", bool: "bool", int: "number", float: "number", list: "array"}
-# Python 3.11's parser fails at about this nesting depth. Later versions go much deeper, so `load`
-# enforces the limit itself.
+# Python's parser goes much deeper than the recursive code that reads its result can, so `load`
+# enforces this limit on nesting.
 MAX_DEPTH: Final = 1000
 
 

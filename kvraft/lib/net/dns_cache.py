@@ -165,7 +165,7 @@ class DnsCache:
             # A daemon thread, so that a dead name server does not delay process exit.
             threading.Thread(target=self._run_lookups, name="names", daemon=True).start()
         except RuntimeError:
-            # No thread can be started, as in Python 3.12's atexit handlers, so do the lookup here.
+            # At the limit on threads, or in an exiting interpreter, do the lookup here.
             self._run_lookups()
         return future
 

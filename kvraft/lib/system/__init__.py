@@ -33,11 +33,6 @@ LINUX: Final[bool] = sys.platform == "linux"
 MACOS: Final[bool] = sys.platform == "darwin"
 WINDOWS: Final[bool] = sys.platform == "win32"
 
-# A Python that was built with old C headers, like some of conda's, lacks these constants of Linux.
-_CLOCK_BOOTTIME: Final = 7
-_F_OFD_SETLK: Final = 37
-_TCP_USER_TIMEOUT: Final = 18
-
 
 def unix_only(feature: str, advice: str = "use WSL or a Linux container") -> str:
     """Return the error message for a feature that Windows lacks; empty on other systems."""
@@ -67,7 +62,7 @@ def boot_time() -> float:
     the servers' clocks do not.
     """
     if LINUX:
-        return time.clock_gettime(_CLOCK_BOOTTIME)
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
     return time.clock_gettime(time.CLOCK_MONOTONIC) if MACOS else time.monotonic()
 
 
@@ -184,7 +179,7 @@ def mark_in_use(handle: int) -> None:
         # The locked byte is far beyond the end, because some file systems enforce locks on readers.
         lock = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 1 << 40, 1, 0)
         with contextlib.suppress(OSError):
-            fcntl.fcntl(handle, _F_OFD_SETLK, lock)
+            fcntl.fcntl(handle, fcntl.F_OFD_SETLK, lock)
 
 
 if sys.platform == "win32":
@@ -361,7 +356,7 @@ def enable_keepalive(
         if value and hasattr(socket, name):  # Linux has all of them
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     if unacknowledged_ms and LINUX:
-        sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, unacknowledged_ms)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms)
 
 
 def peer_has_closed(sock: socket.socket) -> bool:

@@ -9,7 +9,6 @@ import contextlib
 import selectors
 import signal
 import socket
-import sys
 import threading
 import time
 from asyncio.proactor_events import BaseProactorEventLoop
@@ -208,7 +207,7 @@ def read_console(stdin: TextIO, on_line: Callable[[str], None], on_eof: Callable
 async def wait_until_done(future: asyncio.Future[Any], timeout_s: float | None = None) -> None:
     """As `asyncio.wait`, for a task that may be cancelled meanwhile.
 
-    Since Python 3.14, a frame of that function refers to the task, which keeps its cancellation.
+    A frame of that function refers to the task, which keeps its cancellation.
     Some versions also keep each task that has waited until the future is done (gh-152569).
     """
     try:
@@ -218,7 +217,7 @@ async def wait_until_done(future: asyncio.Future[Any], timeout_s: float | None =
         raise
     finally:
         # A coroutine that is garbage-collected has no running loop, so the loop is passed.
-        if sys.version_info >= (3, 14) and (task := asyncio.current_task(future.get_loop())):
+        if task := asyncio.current_task(future.get_loop()):
             asyncio.future_discard_from_awaited_by(future, task)
             # The task keeps its cancellation, whose traceback has this frame.
             del task

@@ -272,7 +272,6 @@ class Exchange:
         """Write several pieces of a stream at once, each as a chunk of its own."""
         if not self._http10:
             pieces = [b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces]
-        # One write: `writelines` of Python 3.12.0 to 3.12.8 has no flow control.
         self._write(pieces[0] if len(pieces) == 1 else b"".join(pieces))
 
     def long_chunk(self, pieces: list[bytes], number: int) -> None:

@@ -19,7 +19,7 @@ CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK: Final = b"0\r\n\r\n"
 
 STATUS_TEXT: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
-STATUS_TEXT[413] = b"Request Entity Too Large"  # Go's phrase; Python's versions differ
+STATUS_TEXT[413] = b"Request Entity Too Large"  # Go's phrase
 
 V3_PREFIXES: Final = (b"/v3/", b"/v3beta/")  # of the JSON gateway
 # Under this prefix the JSON gateway rejects writes. Read-only proxies and the web UI use it.

@@ -103,7 +103,7 @@ def test_root_intermediate_or_server_certificate_can_be_trusted(tmp_path: Path, 
 
 @pytest.mark.parametrize("maker", CONTEXT_FACTORIES)
 def test_verify_flags_are_the_same_on_every_python(tmp_path: Path, maker: str) -> None:
-    """From 3.13 on, Python's default client contexts reject certificates that Go accepts."""
+    """Python's default client contexts reject certificates that Go accepts."""
     context = CONTEXT_FACTORIES[maker](str(Signed(tmp_path, "root", None, ca=True).file))
     for made in (context, default_context()):
         assert not made.verify_flags & ssl.VERIFY_X509_STRICT

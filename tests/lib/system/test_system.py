@@ -52,8 +52,7 @@ def test_commands_work_or_explain_what_they_need(platform, tmp_path):
 
 
 @pytest.mark.linux
-def test_file_is_marked_in_use_if_python_lacks_the_constant(monkeypatch, tmp_path):
-    monkeypatch.delattr("fcntl.F_OFD_SETLK", raising=False)
+def test_file_is_marked_in_use(tmp_path):
     with open(tmp_path / "wal", "wb") as ours, open(tmp_path / "wal", "wb") as theirs:
         system.mark_in_use(ours.fileno())
         with pytest.raises(BlockingIOError):
@@ -61,20 +60,16 @@ def test_file_is_marked_in_use_if_python_lacks_the_constant(monkeypatch, tmp_pat
 
 
 @pytest.mark.linux
-def test_boot_time_includes_suspended_time_if_python_lacks_the_constant(monkeypatch):
-    clock = getattr(time, "CLOCK_BOOTTIME", 7)
-    monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
-    monkeypatch.setattr(time, "clock_gettime", {clock: 12.5}.get)
+def test_boot_time_includes_suspended_time(monkeypatch):
+    monkeypatch.setattr(time, "clock_gettime", {time.CLOCK_BOOTTIME: 12.5}.get)
     assert system.boot_time() == 12.5
 
 
 @pytest.mark.linux
-def test_unacknowledged_data_times_out_if_python_lacks_the_constant(monkeypatch):
-    option = getattr(socket, "TCP_USER_TIMEOUT", 18)
-    monkeypatch.delattr(socket, "TCP_USER_TIMEOUT", raising=False)
+def test_unacknowledged_data_times_out():
     with socket.socket() as sock:
         system.enable_keepalive(sock, unacknowledged_ms=5000)
-        assert sock.getsockopt(socket.IPPROTO_TCP, option) == 5000
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 5000
 
 
 def test_only_one_module_detects_the_system():

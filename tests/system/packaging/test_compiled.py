@@ -18,7 +18,6 @@ from kvraft.core.mvcc.messages import KeyValue
 from kvraft.core.mvcc.templates import RecordTemplate
 from tests.support.compiled import COMPILED, compiled_paths, setup_script
 from tests.support.compiled import tests_of_compiled_modules as suite
-from tests.support.syntaxtree import parse
 
 pytestmark = pytest.mark.quick
 
@@ -57,7 +56,7 @@ GENERATORS_WITH_CLEANUP = {
 
 @pytest.fixture(scope="module")
 def trees() -> Iterator[dict[str, ast.Module]]:
-    found = {path: parse((ROOT / path).read_text("utf-8")) for path in compiled_paths()}
+    found = {path: ast.parse((ROOT / path).read_text("utf-8")) for path in compiled_paths()}
     assert len(found) > 50
     yield found
     found.clear()
@@ -301,13 +300,13 @@ def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
     compiled = {
         (".".join(path.relative_to(ROOT).with_suffix("").parts), made.name)
         for path in paths
-        for made in classes(parse(path.read_text("utf-8")))
+        for made in classes(ast.parse(path.read_text("utf-8")))
         if not PLAIN_BASES & bases(made)
     }
     assert compiled
     wrong = []
     for path in {*ROOT.glob("kvraft/**/*.py"), *ROOT.glob("kvraft_cli/**/*.py")} - paths:
-        tree = parse(path.read_text("utf-8"))
+        tree = ast.parse(path.read_text("utf-8"))
         derived_from = set().union(*map(bases, classes(tree)))
         wrong += [
             f"{path.relative_to(ROOT)}: {name.name}"

@@ -83,7 +83,7 @@ def settings(site, name):
 
 
 def handshake(server, client, server_ca, client_ca, host):
-    """Connect two certificates in memory, with the strict verification of Python 3.13."""
+    """Connect two certificates in memory, with Python's strict verification."""
     ends, incoming, outgoing = [], ssl.MemoryBIO(), ssl.MemoryBIO()
     for protocol, stem, ca in (
         (ssl.PROTOCOL_TLS_CLIENT, client, server_ca),

@@ -26,7 +26,6 @@ _NOLOGIN_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false"
 # All signals that can be handled. Ignored signals stay ignored across exec: Python ignores some,
 # and nohup, for example, others.
 _CATCHABLE_SIGNALS: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
-_RLIMIT_RTTIME: Final = 15
 _PR_SET_KEEPCAPS: Final = 8
 _PR_CAPBSET_READ: Final = 23
 _PR_CAPBSET_DROP: Final = 24
@@ -208,13 +207,8 @@ def drop_capabilities(numbers: Iterable[int]) -> None:
 def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
     """Apply resource limits to this process, capped at the hard limits that it cannot raise."""
     for name, pair in limits.items():
-        # Python 3.15 deprecates -1 for infinity.
+        # Python deprecates -1 for infinity.
         soft, hard = (resource.RLIM_INFINITY if each == -1 else each for each in pair)
-        # A Python that was built with old C headers lacks this limit, and rejects its number.
-        if name == "RTTIME" and not hasattr(resource, "RLIMIT_RTTIME"):
-            if LIBC.setrlimit(_RLIMIT_RTTIME, (ctypes.c_ulong * 2)(soft, hard)):
-                raise kernel_error()
-            continue
         number = getattr(resource, f"RLIMIT_{name}")
         try:
             resource.setrlimit(number, (soft, hard))

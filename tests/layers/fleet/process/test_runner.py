@@ -34,7 +34,6 @@ from tests.layers.fleet.process.units import (
     wait_for_state,
 )
 from tests.support.loops import until
-from tests.support.syntaxtree import parse
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
@@ -210,7 +209,7 @@ async def test_unit_of_a_user_inherits_nothing_from_fleetd(backend, tmp_path, op
 
 def late_imports(path):
     """The lines of a file on which functions import something."""
-    tree = parse(Path(path).read_text("utf-8"))
+    tree = ast.parse(Path(path).read_text("utf-8"))
     functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
     nodes = [node for function in functions for node in ast.walk(function)]
     return [node.lineno for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]

@@ -233,9 +233,8 @@ def test_impossible_mounts_are_rejected(lines, reason):
 
 
 @pytest.mark.ci
-def test_real_time_limit_is_set_if_python_lacks_the_constant():
+def test_real_time_limit_is_set():
     code = (
-        "import resource; vars(resource).pop('RLIMIT_RTTIME', None);"
         "from kvraft.layers.fleet.process.execution import set_limits;"
         "set_limits({'RTTIME': (5, -1), 'CPU': (-1, -1)});"
         "print(*open('/proc/self/limits').read().split())"
