@@ -8,7 +8,6 @@ A network has a number, which is in the names of all its parts. The holder of a 
 them. Parts whose lock is free were left by a killed run, and the next network removes them.
 """
 
-import ctypes
 import os
 import random
 import re
@@ -32,7 +31,6 @@ _MAX_MEMBERS: Final = 253
 _COMMAND_TIMEOUT_S: Final = 30.0
 _CALLS: Final = "-p tcp --dport 1:32767"
 """Requests go to ports below 32768, responses to ports from there on (see `members`)."""
-_CLONE_NEWNET: Final = 0x40000000
 
 
 class NetworkError(OSError):
@@ -262,9 +260,7 @@ def socket_in(
     def make() -> socket.socket:
         # Only this short-lived thread enters the namespace; a socket stays where it was created.
         with open(f"/run/netns/{namespace}", "rb") as target:
-            libc = ctypes.CDLL(None, use_errno=True)
-            if libc.setns(target.fileno(), _CLONE_NEWNET) != 0:
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            os.setns(target, os.CLONE_NEWNET)
         made = socket.socket(socket.AF_INET, kind)
         if kind is socket.SOCK_DGRAM or port:
             made.bind((address, port))

@@ -28,16 +28,14 @@ from functools import partial, wraps
 from typing import (
     Any,
     Concatenate,
-    Final,
     NoReturn,
     Self,
-    cast,
     overload,
 )
 
 from kvraft.client.background_loop import BackgroundLoop
 
-_END: Final = object()
+_END = sentinel("_END")
 
 
 class Portal:
@@ -158,7 +156,7 @@ class Iteration[T]:
         item = self._portal.call(self._fetch_next, timeout_s)
         if item is _END:
             raise StopIteration
-        return cast("T", item)
+        return item
 
     def __enter__(self) -> Self:
         enter = getattr(self._iterator, "__aenter__", None)
@@ -179,7 +177,7 @@ class Iteration[T]:
         ended = getattr(self._iterator, "_closed", False)
         return not (ended or self._portal.closed or self._portal._loop.forked)
 
-    async def _fetch_next(self, timeout_s: float | None) -> object:
+    async def _fetch_next(self, timeout_s: float | None) -> T | _END:
         if self._fetch_task is not None:
             raise RuntimeError("another thread is already waiting for the next item")
         if self._is_open():

@@ -17,7 +17,6 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from itertools import chain
-from types import MappingProxyType
 from typing import NamedTuple
 
 from kvraft.layers.fleet.constraints import DRAIN, Placement, reachable
@@ -53,7 +52,7 @@ def plan(
     *,
     absent: Set[str] = frozenset(),
     timed_out: Set[str] = frozenset(),
-    homes: Mapping[str, str] = MappingProxyType({}),
+    homes: Mapping[str, str] = frozendict(),
     weighted: bool = False,
 ) -> list[Schedule | Unschedule]:
     """Return the tasks that bring the fleet to a valid placement, sorted by unit.
@@ -137,7 +136,7 @@ class _Planner:
         fleet: Fleet,
         absent: Set[str],
         weighted: bool,
-        homes: Mapping[str, str] = MappingProxyType({}),
+        homes: Mapping[str, str] = frozendict(),
     ) -> None:
         self._fleet = fleet
         self._homes = homes

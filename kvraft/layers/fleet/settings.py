@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from kvraft import __version__
@@ -115,7 +114,7 @@ class FleetSettings(NamedTuple):
     etcd_request_timeout: float = 1.0
     agent_ttl: str = "30s"
     engine_reconcile_interval: float = 2.0
-    metadata: Mapping[str, str] = MappingProxyType({})
+    metadata: Mapping[str, str] = frozendict()
     public_ip: str = ""
     units_directory: str = "/run/fleet/units/"
     systemd_user: bool = False

@@ -6,7 +6,6 @@ ETCD_LISTEN_METRICS_URLS, which may be meant for an etcd on the same machine.
 
 import logging
 from collections.abc import Container
-from types import MappingProxyType
 
 from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program.logs import LogLine
@@ -43,7 +42,7 @@ async def without_unusable_ports(settings: ServerSettings) -> tuple[ServerSettin
     if peers and settings.initial_advertise_peer_urls == DEFAULT_PEER_URLS:
         settings = settings._replace(initial_advertise_peer_urls=DEFAULT_PEER_URLS[:1])
         if settings.initial_cluster and "initial-cluster" not in settings.given:
-            alone = MappingProxyType({settings.name: DEFAULT_PEER_URLS[:1]})
+            alone = frozendict({settings.name: DEFAULT_PEER_URLS[:1]})
             settings = settings._replace(initial_cluster=alone)
     return settings, [
         LogLine(logging.WARNING, "etcdmain", f"not listening on {url}: {reason}")

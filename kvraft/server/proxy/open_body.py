@@ -48,5 +48,4 @@ class OpenBodyRequest(ForwardedRequest):
         if self.connection is None:
             self._exchange.port.loop.call_later(DIAL_POLL_S, self._send_unsent)
         elif not self.connection.transport.is_closing():
-            self.connection.transport.write(bytes(self._unsent))
-            self._unsent.clear()
+            self.connection.transport.write(self._unsent.take_bytes())

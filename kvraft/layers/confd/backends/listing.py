@@ -3,7 +3,6 @@
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from kvraft.errors import CallerError
@@ -26,7 +25,7 @@ class Listing(NamedTuple):
 
     values: Mapping[str, str]
     store_index: int = 0
-    digests: Digests = MappingProxyType({})
+    digests: Digests = frozendict()
 
 
 class Change(NamedTuple):

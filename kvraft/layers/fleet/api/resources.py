@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
@@ -32,7 +31,7 @@ class ApiRequest(NamedTuple):
 
     method: str
     path: str
-    query: Mapping[str, Sequence[str]] = MappingProxyType({})
+    query: Mapping[str, Sequence[str]] = frozendict()
     content_types: Sequence[str] = ()
     body: bytes = b""
 
