@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from annotationlib import Format
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from types import FunctionType
@@ -58,8 +59,10 @@ def _validate_methods(owner: object) -> None:
         if name != "snapshot" and inspect.isgeneratorfunction(method):
             raise TypeError(f"{subject} would never run; define it without yield")
         needs_self = is_class and type(inspect.getattr_static(owner, name, None)) is FunctionType
+        # Annotations stay text, because their names may exist only for type checkers.
+        signature = inspect.signature(method, follow_wrapped=False, annotation_format=Format.STRING)
         try:
-            inspect.signature(method, follow_wrapped=False).bind(*[owner] * needs_self, *parameters)
+            signature.bind(*[owner] * needs_self, *parameters)
         except TypeError:
             expected = ", ".join(("self", *parameters))
             raise TypeError(f"{subject} must have the parameters ({expected})") from None

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 from functools import partial
 
 import pytest
@@ -96,6 +97,36 @@ async def test_method_that_cannot_work_is_rejected(name, method, fix):
             Node(state_machine=given)
     with pytest.raises(TypeError, match=fix):
         await Node(state_machine=partial(faulty)).start()
+
+
+ANNOTATED_MACHINE = """
+from typing import TYPE_CHECKING
+lazy from only_stubs import Command
+lazy from slow_to_load import Index
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+class Machine:
+    def apply(self, command: Command, index: Index) -> int: return len(command)
+    def snapshot(self) -> Iterable[bytes]: return []
+    def restore(self, parts: Iterable[bytes]) -> None: ...
+
+class Wrong(Machine):
+    def restore(self, parts: Iterable[bytes], extra: int) -> None: ...
+"""
+
+
+@virtual
+async def test_annotations_of_a_machine_are_not_evaluated(tmp_path, monkeypatch) -> None:
+    (tmp_path / "slow_to_load.py").write_text("Index = int")
+    monkeypatch.syspath_prepend(tmp_path)
+    module = {"__name__": "machine"}
+    exec(ANNOTATED_MACHINE, module)
+    async with Node(state_machine=module["Machine"]) as node:
+        assert await node.submit(b"abc") == 3
+    assert "slow_to_load" not in sys.modules
+    with pytest.raises(TypeError, match=r"\(self, parts\)"):
+        Node(state_machine=module["Wrong"])
 
 
 @virtual
