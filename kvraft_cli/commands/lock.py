@@ -17,7 +17,6 @@ from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, Unauthorized
 from kvraft.client.lock_queue import queue_nodes
 from kvraft.client.once import Period
-from kvraft.lib import system
 from kvraft.lib.program import process_tree
 from kvraft_cli.extra_command import (
     CommandFailed,
@@ -30,19 +29,15 @@ from kvraft_cli.extra_command import (
 )
 lazy from kvraft.client.client import Client
 lazy from kvraft.client.held_lock import MutexBase
+lazy from kvraft.lib.program.supervisor import (
+    DEADLINE_POLL_S,
+    FATAL,
+    FORWARDED,
+    Supervisor,
+    catch_signals,
+    exit_as,
+)
 lazy from kvraft_cli.context import Context
-
-# `kvraftctl lock` does not run on Windows, but help and completion still import this module there.
-if not system.WINDOWS:
-    from kvraft.lib.program.supervisor import (
-        DEADLINE_POLL_S,
-        FATAL,
-        FORWARDED,
-        Supervisor,
-        catch_signals,
-        exit_as,
-    )
-
 
 # The command gets SIGTERM when only 1/6 of the lock's TTL is left, which gives it time to exit.
 TERM_TTL_DIVISOR: Final = 6

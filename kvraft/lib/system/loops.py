@@ -15,6 +15,8 @@ from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, Protocol, TextIO
 
+lazy import uvloop
+
 from kvraft.errors import drop_tracebacks
 from kvraft.lib.system import READABLE, WINDOWS, new_poller, select_sockets
 
@@ -45,10 +47,9 @@ def new_selector() -> selectors.BaseSelector:
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Return the best event loop of this system: uvloop's, if that is installed."""
     try:
-        import uvloop
+        return uvloop.new_event_loop()
     except ImportError:
         return asyncio.SelectorEventLoop(new_selector())
-    return uvloop.new_event_loop()
 
 
 def add_reader(

@@ -235,6 +235,14 @@ def reused_exception_names(tree: ast.AST) -> list[int]:
     return found
 
 
+def lazy_imports(tree: ast.AST) -> list[int]:
+    return [
+        node.lineno
+        for node in ast.walk(tree)
+        if getattr(node, "is_lazy", False) or getattr(node, "id", "") == "__lazy_modules__"
+    ]
+
+
 def report(trees, find, *arguments) -> set[str]:
     return {f"{path}: {found}" for path, tree in trees.items() for found in find(tree, *arguments)}
 
@@ -279,9 +287,17 @@ def test_no_local_function_is_used_by_another(trees) -> None:
     assert report(trees, captured_local_functions) == set()
 
 
+def test_no_import_is_lazy(trees) -> None:
+    """mypyc imports it at once. Use TYPE_CHECKING, or import inside the function."""
+    assert report(trees, lazy_imports) == set()
+
+
 @pytest.mark.parametrize(
     ("find", "source"),
     [
+        (lazy_imports, "lazy import a"),
+        (lazy_imports, "lazy from a import b"),
+        (lazy_imports, "__lazy_modules__ = ['a']"),
         (captured_local_functions, "def a():\n def b(): pass\n return lambda: b()"),
         (suspensions_in_handlers, "try: await a\nexcept BaseException:\n await b\n raise"),
         (suspensions_in_handlers, "try: a\nfinally: yield"),

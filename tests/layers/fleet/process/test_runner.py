@@ -9,7 +9,6 @@ import signal
 import sys
 from contextlib import aclosing
 from importlib.util import find_spec
-from pathlib import Path
 from subprocess import PIPE, Popen
 from unittest.mock import Mock
 
@@ -207,15 +206,41 @@ async def test_unit_of_a_user_inherits_nothing_from_fleetd(backend, tmp_path, op
     assert [line for line in lines if line.isdecimal()] == ["0", "1", "2", "3"], "3 is of ls"
 
 
-def late_imports(path):
-    """The lines of a file on which functions import something."""
-    tree = ast.parse(Path(path).read_text("utf-8"))
-    functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
-    nodes = [node for function in functions for node in ast.walk(function)]
-    return [node.lineno for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+def evaluated_names(node):
+    """The names that this code reads at run time, which excludes annotations and aliases."""
+    if isinstance(node, ast.Name):
+        yield node
+    for field, value in ast.iter_fields(node):
+        if field not in ("annotation", "returns") and not isinstance(node, ast.TypeAlias):
+            for child in value if isinstance(value, list) else [value]:
+                if isinstance(child, ast.AST):
+                    yield from evaluated_names(child)
 
 
-async def test_runner_modules_have_no_lazy_imports():
+def late_imports(source):
+    """The lines that import inside a function, or that read a lazy import."""
+    tree = ast.parse(source)
+    imports = [node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom)]
+    aliases = [alias for node in imports if node.is_lazy for alias in node.names]
+    lazy = {alias.asname or alias.name.partition(".")[0] for alias in aliases}
+    functions = [n for n in ast.walk(tree) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
+    inner = [node for function in functions for node in ast.walk(function) if node in imports]
+    return [node.lineno for node in (*inner, *(n for n in evaluated_names(tree) if n.id in lazy))]
+
+
+@pytest.mark.parametrize(
+    ("source", "lines"),
+    [
+        ("def a():\n import b", [2]),
+        ("lazy import a.b\ndef c(): a.b.d()", [2]),
+        ("lazy from a import B as C\ndef d(e: C) -> C: ...\nf = C", [3]),
+    ],
+)
+async def test_late_imports_are_detected(source, lines):
+    assert late_imports(source) == lines
+
+
+async def test_runner_modules_have_no_late_imports():
     """An upgrade may have replaced the files by then."""
     code = "import sys, kvraft.layers.fleet.process.runner; print(*sys.modules)"
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=PIPE)
@@ -223,7 +248,7 @@ async def test_runner_modules_have_no_lazy_imports():
     assert {"kvraft.layers.fleet.process.jobs", "encodings.utf_8_sig"} <= set(loaded)
     for name in loaded:
         if name.startswith(("kvraft.layers", "kvraft.lib")):
-            assert late_imports(find_spec(name).origin) == [], name
+            assert late_imports(find_spec(name).loader.get_source(name)) == [], name
 
 
 # --- Killed runners: their units are adopted or restarted -----------------------------------------
