@@ -1,5 +1,6 @@
 """The recipes for operating and recovering the production guide's cluster."""
 
+import itertools
 import re
 from contextlib import contextmanager
 from dataclasses import replace
@@ -7,11 +8,11 @@ from dataclasses import replace
 from tests.docs import markdown
 from tests.support.admin import row
 from tests.system.hosts import systems
-from tests.system.hosts.manual import paste, paste_on_each
+from tests.system.hosts.manual import PREVIOUS, paste, paste_on_each
 from tests.system.hosts.production import WEB_PASSWORD, log_in, set_up, wait_until_healthy
 
 OPERATING, BACKUP, UNDO = "guide/operating", "operations/backup", "guide/undo"
-# An application that fails over, and records each acknowledged write.
+# An application that fails over, and records each acknowledged write of either API.
 WRITER = f"""
 cd /root/cluster/clients/web
 while sleep 0.3; do
@@ -19,10 +20,27 @@ while sleep 0.3; do
     for host in 10.0.0.1 10.0.0.2 10.0.0.3; do
         curl -sf -m 10 --connect-timeout 1 --cacert ca.pem --cert client.pem --key client.key \\
             -u web:{WEB_PASSWORD} -X PUT https://$host:2379/v2/keys$key -o /dev/null || continue
-        echo $key >>/root/written
+        echo $key >>/root/written-v2
+        break
+    done
+    for host in 10.0.0.1 10.0.0.2 10.0.0.3; do
+        etcdctl --dial-timeout 3s --cacert ca.pem --cert client.pem --key client.key \\
+            --user web:{WEB_PASSWORD} --endpoints https://$host:2379 put $key v3 || continue
+        echo $key >>/root/written-v3
         break
     done
 done
+"""
+LIST_WRITTEN = {
+    "written-v2": "kvraftctl ls --quorum /app/written",
+    "written-v3": "etcdctl get --prefix --keys-only /app/written/",
+}
+EDIT_SETTINGS = """
+cd /etc/kvraft
+echo ETCD_WAL_RETENTION=24h >>kvraft.env
+echo FLEET_METADATA=role=web >>fleetd.env
+chmod 600 fleetd.env
+rm confd.env
 """
 # The data is on /disk, which cannot be mounted while /unplugged exists.
 OWN_MOUNT = """
@@ -73,20 +91,21 @@ def read_keys(admin):
 
 def wait_for_write(admin):
     # The first of these writes may have begun earlier.
-    count = int(admin.do("wc -l <written"))
-    admin.wait_for(f"test $(wc -l <written) -ge {count + 2}")
+    counts = {file: int(admin.do(f"wc -l <{file}")) for file in LIST_WRITTEN}
+    for file, count in counts.items():
+        admin.wait_for(f"test $(wc -l <{file}) -ge {count + 2}")
 
 
 @contextmanager
 def losing_no_write(admin):
     admin.write("/root/writer", WRITER)
-    admin.do("touch written; systemd-run --unit writer bash /root/writer")
+    admin.do(f"touch {' '.join(LIST_WRITTEN)}; systemd-run --unit writer bash /root/writer")
     wait_for_write(admin)
     yield
     wait_for_write(admin)
     admin.do("systemctl stop writer")
-    stored = paste(admin, "kvraftctl ls --quorum /app/written")
-    assert set(admin.do("cat written").split()) <= set(stored.split())
+    for file, command in LIST_WRITTEN.items():
+        assert set(admin.do(f"cat {file}").split()) <= set(paste(admin, command).split())
 
 
 def set_up_monitoring_and_backups(release, admin):
@@ -157,10 +176,14 @@ def renew_certificates(release, members, admin):
         admin.wait_for(f"{served} | diff - cluster/{name_of(member)}/tls/server.pem")
 
 
+def check_retention(host):
+    host.do("grep -z RETENTION=24h /proc/$(systemctl show --value -p MainPID kvraft)/environ")
+
+
 def change_setting(release, members, admin):
     paste(admin, release.block(OPERATING, "WAL_RETENTION"))
     for member in members:
-        member.do("grep -z RETENTION=24h /proc/$(systemctl show --value -p MainPID kvraft)/environ")
+        check_retention(member)
 
 
 def withdraw_access(release, admin):
@@ -261,7 +284,7 @@ def test_the_cluster_recovers_from_lost_disks_keys_and_passwords(network, releas
     assert read_keys(admin) == ["blue", "blue"]
 
 
-def upgrade(release, members, admin):
+def upgrade(release, members, admin, after_each=lambda member: None):
     release.copy_packages(admin, *members)
     may_stop, install, confirm = section(release, OPERATING, "Upgrading")
     paste(admin, install)
@@ -272,6 +295,15 @@ def upgrade(release, members, admin):
         wait_until_healthy(admin)
         paste(admin, adapted(confirm, member))
         wait_for_write(admin)
+        after_each(member)
+
+
+def crash_leader(members, admin):
+    leader = leader_of(members, admin)
+    leader.kill()
+    wait_for_write(admin)
+    leader.boot()
+    wait_until_healthy(admin)
 
 
 def test_an_upgraded_cluster_survives_a_reboot_a_crash_and_a_power_cut(network, release, previous):
@@ -284,11 +316,7 @@ def test_an_upgraded_cluster_survives_a_reboot_a_crash_and_a_power_cut(network, 
         leader_of(members, admin).reboot()
         wait_until_healthy(admin)
 
-        crashed = leader_of(members, admin)
-        crashed.kill()
-        wait_for_write(admin)
-        crashed.boot()
-        wait_until_healthy(admin)
+        crash_leader(members, admin)
 
         for member in members:
             member.kill()
@@ -306,32 +334,53 @@ def add_observer(release, admin, host):
     paste(admin, f"kvraft init cluster --observer {host}={host.address} && cluster/push.sh --start")
 
 
-def test_an_upgrade_and_a_rollback_lose_nothing_at_observers_of_either_release(
+def settings_of(host):
+    return host.do("cd /etc/kvraft; stat -c '%n %a %U:%G' *; cat *.env")
+
+
+def roll_back(previous, host):
+    previous.copy_packages(host)
+    paste(host, "apt install --allow-downgrades ./kvraft_*.deb")
+    log = "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID kvraft)"
+    host.wait_for(f"{log} | grep -F 'kvraft Version: {PREVIOUS} '")
+
+
+def test_an_unattended_upgrade_and_a_rollback_keep_all_writes_and_settings(
     network, release, previous
 ):
+    """The cluster has an observer of each release, and its leader crashes after each step."""
     members, admin = set_up(network, previous)
     paste(admin, previous.block(OPERATING, "2379/health"), repeat=True)  # sets $tls
     observers = network.boot(systems.server(), 2)
     for packages, host in zip((previous, release), observers, strict=True):
         add_observer(packages, admin, host)
+    for host in (*members, *observers):
+        host.do(EDIT_SETTINGS)
+    edited = {host: settings_of(host) for host in (*members, *observers)}
+    values = (f"value-{number}" for number in itertools.count())
 
-    def check_observers(color):
-        write_keys(admin, color)
+    def check_observers():
+        write_keys(admin, value := next(values))
         for host in observers:
             for client in ("kvraftctl --no-sync", "etcdctl"):
                 read = f"ETCDCTL_ENDPOINTS=https://{host.address}:2379 {client} get /app/color"
-                paste(admin, f"{read} | grep -x {color}", repeat=True)
+                paste(admin, f"{read} | grep -x {value}", repeat=True)
+
+    def check_step(host):
+        assert settings_of(host) == edited[host]
+        check_retention(host)
+        check_observers()
+        crash_leader(members, admin)
+        check_observers()
 
     with losing_no_write(admin):
-        check_observers("blue")
-        upgrade(release, members, admin)
-        check_observers("green")
-        previous.copy_packages(*members)
-        for member in members:
-            paste(member, "apt install --allow-downgrades ./kvraft_*.deb")
+        check_observers()
+        upgrade(release, members, admin, check_step)
+        # The second observer has never had the previous release.
+        for host in (*members, observers[1]):
+            roll_back(previous, host)
             wait_until_healthy(admin)
-            paste(admin, adapted(section(previous, OPERATING, "Upgrading")[-1], member))
-            check_observers(f"after-{member}")
+            check_step(host)
 
 
 def move_data_to_own_mount(member):
