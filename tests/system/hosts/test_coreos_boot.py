@@ -121,15 +121,13 @@ def test_a_document_that_writes_etc_environment_gives_the_same_host_at_each_boot
     assert host.do("cat /etc/hosts") == f"{hosts}127.0.0.1 {host.name}\n"
 
 
-def test_an_upgraded_host_that_has_lost_its_address_opens_no_port(network, release, previous):
-    host = coreos.lone_host(network, previous)
+def test_a_host_that_has_lost_its_address_opens_no_port(network, release):
+    host = coreos.lone_host(network, release)
     host.write("cloud-config.yml", PRIVATE_DOCUMENT.replace("$public", "$private"))
-    coreos.apply_at_every_boot(host, previous)
+    coreos.apply_at_every_boot(host, release)
     assert_only_private_address_serves(host)
     host.do("etcdctl --endpoints http://10.0.0.1:2379 set /greeting hello")
-    # The file of a host that has lost its address, whether or not `previous` has that fault.
     host.write("/etc/environment", "STAGE=live")
-    coreos.install(host, release)
     host.reboot()
     host.wait_for("systemctl is-failed kvraft-cloudinit")
     assert "set COREOS_PRIVATE_IPV4" in host.journal("kvraft-cloudinit")

@@ -4,7 +4,7 @@ import pytest
 
 from tests.system.hosts import overlay, systems
 from tests.system.hosts.manual import paste
-from tests.system.hosts.overlay import NETWORK, SETTINGS, drop_in
+from tests.system.hosts.overlay import SETTINGS, drop_in
 
 CONTAINER = "docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' web"
 DAEMON = "systemctl show -P InvocationID kvraft-flanneld"
@@ -25,9 +25,8 @@ def test_docker_starts_flanneld_under_its_coreos_name(network, release):
     overlay.move_dockerd(host)
     host.do("systemctl start etcd2")
     overlay.set_backend(host, "vxlan")
-    text = drop_in(release)
-    if "`flanneld.service`" in release.page("flannel"):
-        text = text.replace("kvraft-flanneld.service", "flanneld.service")
+    assert "`flanneld.service`" in release.page("flannel")
+    text = drop_in(release).replace("kvraft-flanneld.service", "flanneld.service")
     overlay.restart_docker(host, text)
     overlay.wait_for_docker(host)
     assert host.run("systemctl is-active flanneld kvraft-flanneld")[1] == "active\ninactive\n"
@@ -79,7 +78,7 @@ def test_a_restart_or_crash_of_flanneld_stops_no_container(network, release):
 
 
 @pytest.mark.parametrize("backend", ["vxlan", "host-gw"])
-def test_an_upgrade_keeps_containers_and_rules_and_the_next_boot_closes_the_lan_out(
+def test_an_upgrade_keeps_containers_and_rules_and_the_lan_stays_out(
     network, release, previous, backend
 ):
     def upgrade(host):
@@ -93,8 +92,7 @@ def test_an_upgrade_keeps_containers_and_rules_and_the_next_boot_closes_the_lan_
         host.wait_until_idle()
         assert host.do(DAEMON) != daemon
         overlay.wait_for_repair(host)
-        after = host.do(f"{CONTAINER}; {RULES} | grep -v -e '-d {NETWORK} -m conntrack'")
-        assert after == before
+        assert host.do(f"{CONTAINER}; {RULES}") == before
 
     hosts = overlay.overlay(network, previous, backend=backend)
     overlay.assert_connected(hosts)

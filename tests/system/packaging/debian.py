@@ -44,7 +44,7 @@ systemctl mask {}
 rm -f /usr/sbin/policy-rc.d /var/lib/dbus/machine-id
 """
 # What the tests install in Debian 12, beside kvraft.
-_CACHED: Final = "python3 iptables curl etcd-server etcd-client"
+_CACHED: Final = "iptables curl etcd-server etcd-client"
 # A host's processes lose the capabilities that act on the whole kernel.
 _CONFINED: Final = """setpriv --pdeathsig KILL --bounding-set
     -sys_module,-sys_time,-sys_boot,-sys_rawio,-syslog,-audit_control,-audit_read,-mac_admin
