@@ -29,7 +29,8 @@ SOURCE_DATE_EPOCH=1 packaging/deb/build.sh tree
 """
 # A database with only the dependencies makes dpkg fast, and independent of this machine's packages.
 BARE_SYSTEM = """
-rm -rf /etc/kvraft /etc/dpkg/dpkg.cfg.d /var/lib/dpkg/* /var/lib/kvraft*
+rm -rf /etc/kvraft /etc/dpkg/dpkg.cfg.d /var/lib/kvraft*
+mount -t tmpfs none /var/lib/dpkg
 mkdir /var/lib/dpkg/info /var/lib/dpkg/updates
 touch /var/lib/dpkg/info/base.list /var/lib/dpkg/info/base.md5sums
 cat >/var/lib/dpkg/status <<END
