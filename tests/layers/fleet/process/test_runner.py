@@ -3,12 +3,13 @@
 import ast
 import asyncio
 import errno
+import inspect
 import json
 import os
 import signal
 import sys
 from contextlib import aclosing
-from importlib.util import find_spec
+from importlib import import_module
 from subprocess import PIPE, Popen
 from unittest.mock import Mock
 
@@ -248,7 +249,7 @@ async def test_runner_modules_have_no_late_imports():
     assert {"kvraft.layers.fleet.process.jobs", "encodings.utf_8_sig"} <= set(loaded)
     for name in loaded:
         if name.startswith(("kvraft.layers", "kvraft.lib")):
-            assert late_imports(find_spec(name).loader.get_source(name)) == [], name
+            assert late_imports(inspect.getsource(import_module(name))) == [], name
 
 
 # --- Killed runners: their units are adopted or restarted -----------------------------------------
