@@ -236,6 +236,7 @@ class ProposalTable:
 
     def abort_all(self, cause: str) -> None:
         """Fail all pending writes; definitely so for those never sent to a leader."""
+        self.queue.clear()
         for request_id, pending in list(self._pending.items()):
             self.complete(request_id, Unavailable(cause, definite=pending.term == NOT_SENT))
 

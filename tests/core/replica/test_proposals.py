@@ -160,3 +160,12 @@ def test_batch_waits_once_and_briefly_for_departed_clients() -> None:
     assert not batches.should_wait(1)
     batches.begin_iteration()
     assert not batches.should_wait(1), "sequential writes must not each wait"
+
+
+def test_aborted_writes_leave_the_queue_but_a_callbacks_new_write_stays(writers: Writers) -> None:
+    retries = []
+    writers.add(1)
+    writers.table.add(2, PendingWrite(b"2", False, lambda _: retries.append(writers.add(3)), 0))
+    writers.table.abort_all("full")
+    assert writers.outcomes == {1: [Unavailable("full", definite=True)], 3: []}
+    assert list(writers.table.queue) == retries != []
