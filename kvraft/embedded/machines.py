@@ -6,7 +6,7 @@ from annotationlib import Format
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from types import FunctionType
-from typing import Final, cast
+from typing import Final, cast, get_origin
 
 from kvraft.core.replica.machine_wait import MachineWait
 from kvraft.core.store.machine import Applied, Machine
@@ -21,11 +21,13 @@ _log = logger("etcdserver")
 
 
 def is_factory(given: object) -> bool:
-    return isinstance(given, type) or not hasattr(given, "apply")
+    # A subscripted class, such as `Box[int]`, has the methods of its origin.
+    return isinstance(get_origin(given) or given, type) or not hasattr(given, "apply")
 
 
 def validate_machine(given: object) -> None:
     """Raise TypeError for a machine, its class or its factory, if it is known not to work."""
+    given = get_origin(given) or given
     if isinstance(given, type) or not is_factory(given):
         _validate_methods(given)
     elif not callable(given) or inspect.iscoroutinefunction(given):

@@ -99,6 +99,21 @@ async def test_method_that_cannot_work_is_rejected(name, method, fix):
         await Node(state_machine=partial(faulty)).start()
 
 
+@virtual
+async def test_subscripted_generic_class_is_a_factory() -> None:
+    class Box[T](Adder): ...
+
+    class Wrong[T](Adder):
+        def restore(self): ...
+
+    async with Cluster(2, state_machine=Box[int]) as cluster:
+        first, second = (node.state_machine for node in cluster.nodes)
+        assert type(first) is Box
+        assert first is not second
+    with pytest.raises(TypeError, match=r"Wrong.restore\(\).*\(self, parts\)"):
+        Node(state_machine=Wrong[int])
+
+
 ANNOTATED_MACHINE = """
 from typing import TYPE_CHECKING
 lazy from only_stubs import Command
