@@ -15,7 +15,6 @@ import json
 import logging
 import sys
 import time
-import traceback
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, TextIO
@@ -138,8 +137,6 @@ def configure(
     logging.logThreads = False
     logging.logProcesses = False
     logging.logMultiprocessing = False
-    # The first traceback loads several modules, which an upgrade may have replaced by then.
-    traceback.format_exception(Exception())
     new = LineHandler(stream or sys.stderr, formatter or LineFormatter())
     new.addFilter(RepeatFilter())
     for name in (ROOT, *_LIBRARIES):

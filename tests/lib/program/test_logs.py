@@ -4,8 +4,6 @@ import io
 import json
 import logging
 import re
-import subprocess
-import sys
 
 import pytest
 
@@ -301,17 +299,3 @@ def test_the_cause_is_logged_if_its_traceback_cannot_be_formatted(stream, monkey
 def test_a_line_with_wrong_arguments_is_logged_without_them(stream):
     logs.LineHandler(stream, LineFormatter()).emit(_record("raft", "term %d", "x"))
     assert _lines(stream) == [("E", "raft", "term %d (cannot log the details: TypeError)")]
-
-
-@pytest.mark.ci
-def test_logging_the_first_traceback_loads_no_module() -> None:
-    program = (
-        "import sys; from kvraft.lib.program import logs; logs.configure()\n"
-        "before = set(sys.modules)\n"
-        "try: 1 / 0\n"
-        "except ZeroDivisionError: logs.logger('test').exception('failed')\n"
-        "print(set(sys.modules) - before)"
-    )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
-    assert b"ZeroDivisionError" in done.stderr
-    assert done.stdout.strip() == b"set()"
