@@ -38,7 +38,7 @@ TOOLS: Final = {**tools.COMMANDS, "init": init}
 OTHERS: Final = frozenset(
     ("no-block", "roles", "embedded", "build-arg", "format", "read-only", "learner", "http1")
     + ("driver", "known-hosts-file", "tunnel", "workspace", "restart", "no-build-isolation")
-    + ("cascade", "now")
+    + ("cascade", "now", "allow-downgrades")
 )
 
 
