@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.client.errors import LockLost
 from kvraft.errors import KvraftError
-from kvraft.layers.confd.commands import CommandError, Commands
+from kvraft.layers.confd.commands import CommandError, CommandNotStarted, Commands
 from kvraft.layers.confd.errors import RETRY_S, ReloadFailed
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.staged_file import ReloadMarker
@@ -108,7 +108,7 @@ class FailingService:
     """One process, whose reloads fail until `works` is set."""
 
     def __init__(self, directory, template='{{getv "/a"}}', *, watches):
-        self.now_s, self.reloads, self.works = 0.0, 0, False
+        self.now_s, self.reloads, self.works, self.starts = 0.0, 0, False, True
         self.store = FakeStore({"/a": "new"})
         self._config = resource(directory, template, reload_cmd="reload")
         settings = RunSettings(clock=(lambda: self.now_s) if watches else None)
@@ -116,6 +116,8 @@ class FailingService:
 
     def reload(self, command, dest, timeout_s, on_start):
         on_start()
+        if not self.starts:
+            raise CommandNotStarted("cannot start: Too many open files")
         self.reloads += 1
         if not self.works:
             raise CommandError("exit status 1")
@@ -175,6 +177,20 @@ def test_reload_that_could_not_start_stays_pending(tmp_path, monkeypatch):
     make(config)
     make(config)
     assert (tmp_path / "log").read_text().split() == ["a.tmpl", "log", "out"]
+
+
+@pytest.mark.parametrize("watches", [False, True])
+def test_reload_that_could_not_start_stays_pending_without_a_marker(tmp_path, monkeypatch, watches):
+    monkeypatch.setattr(ReloadMarker, "set", lambda _: None)
+    service = FailingService(tmp_path, watches=watches)
+    delays_s = []
+    for after_s, starts in [(0, False), (1, True), (10, False), (1, False), (1, True)]:
+        service.starts = starts
+        delays_s.append(service.run(after_s))
+    assert delays_s == [RETRY_S, 10, RETRY_S, RETRY_S, 60]
+    service.works = True
+    assert [service.run(60), service.run(1000)] == ["done", "done"]
+    assert service.reloads == 3
 
 
 @pytest.mark.ci
