@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from jepsen_like.mutants.mutant import Function, LayerRuns, define, replaces, wraps
+from jepsen_like.mutants.mutant import Function, LayerRuns, OneTest, Patch, define, replaces, wraps
+from kvraft.core.auth import model
 from kvraft.core.auth.model import User
 from kvraft.core.replica.reads import Readiness
 from kvraft.server.api.access import AccessControl
@@ -41,6 +42,10 @@ def _watch_keeps_its_password(
     return original(access, admitted and access.auth.user(admitted.name) or admitted, needed)
 
 
+def _open_guest() -> list[Patch]:
+    return [(model, "GUEST_ROLE", model.ROOT_ROLE._replace(name=model.GUEST))]
+
+
 _LEAK_AT_MEMBER: Final = r"at m\d .* has received the protected value"
 
 MUTANTS: Final = (
@@ -64,5 +69,14 @@ MUTANTS: Final = (
     define(
         "watch outlives its password", "A new password does not end the user's watches.",
         _watch_keeps_its_password, LayerRuns("auth", "has outlived its permission"),
+    ),
+    define(
+        "guests get full access", "Enabling auth creates the role guest with all permissions.",
+        _open_guest,
+        OneTest(
+            "tests/server/api/test_auth_store.py"
+            "::test_enabling_auth_gives_a_missing_guest_no_access_and_keeps_an_existing_one",
+            "guests have access",
+        ),
     ),
 )  # fmt: skip

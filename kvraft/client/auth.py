@@ -57,7 +57,7 @@ class Auth:
         Clients without a password have the role guest. If that is missing, it is created without
         permissions.
         """
-        # The server would create it with full access.
+        # etcd would create it with full access.
         is_new = (await self._call(requests.read(name_target(ROLES, GUEST), 404))).status == 404
         if is_new:
             await self.add_role(GUEST)

@@ -47,7 +47,6 @@ async def enable_v2_auth(leader: Node, password: str) -> None:
         if not await client.auth.is_enabled():
             await client.auth.add_user(ROOT, password)
             await client.auth.enable()
-            await client.auth.remove_role("guest")
 
 
 async def enable_v3_auth(leader: Node, password: str) -> None:

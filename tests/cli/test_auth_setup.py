@@ -81,7 +81,7 @@ class Server:
     def enable_v2(self, password="pw"):
         assert self.ctl(*ROOT, "user", "add", f"root:{password}").code == 0
         assert self.ctl(*ROOT, "auth", "enable").code == 0
-        # As after etcdctl's `auth enable`.
+        # As after a move from etcd, whose guests have full access.
         assert self.ctl(*ROOT, "role", "grant", "guest", "--path", "/*", "--readwrite").code == 0
 
     def enable_v3(self, password="pw"):
@@ -138,6 +138,14 @@ def test_setup_protects_both_apis_and_a_second_run_changes_nothing(server):
     )
     server.assert_protected()
     assert server.ctl(*ROOT, "auth", "setup") == Ran(0, DONE, "")
+
+
+@pytest.mark.parametrize("command", ["setup", "enable"])
+def test_the_new_guest_role_has_lists_that_python_etcd_can_read(start, command):
+    server = start()
+    server.prepare("user add root:pw", f"auth {command}")
+    _, body = server.send("GET", "/v2/auth/roles/guest", basic_auth("root:pw"))
+    assert json.loads(body)["permissions"] == {"kv": {"read": [], "write": []}}
 
 
 def test_setup_without_v3_protects_v2(start):

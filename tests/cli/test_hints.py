@@ -116,6 +116,7 @@ def test_hint_explains_rejected_credentials():
             assert hint_for(*access, "-u", "root:x", *command) == f"{wrong}\n"
             assert hint_for(*access, "-u", "al:x", *command) == f"{wrong}, or al lacks permission\n"
             assert "--username" in hint_for(*access, *command)
+        assert "role grant guest" in hint_for(*access, "get", "/a")
         ran = kvraftctl(*access, "-u", "root:x", "export", "/a")
     assert "the credentials are wrong or missing" in ran.err
 

@@ -170,7 +170,6 @@ async def test_direct_calls_need_no_login() -> None:
     async with Node() as node, node.client(username="root", password="secret") as client:
         await client.auth.add_user("root", "secret")
         await client.auth.enable()
-        await client.auth.revoke("guest", read=["/*"], write=["/*"])
         async with node.client() as anonymous:
             with pytest.raises(ClientError):
                 await anonymous.set("/a", "1")

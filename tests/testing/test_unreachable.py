@@ -49,7 +49,6 @@ async def enable_auth(url: str) -> None:
     async with Client(url, username="root", password="r", timeout_s=30) as client:
         await client.auth.add_user("root", "r")
         await client.auth.enable()
-        await client.auth.remove_role("guest")
 
 
 FAULTS: dict[str, tuple[Step, Step]] = {

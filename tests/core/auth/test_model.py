@@ -281,6 +281,22 @@ def test_role_update_applies_grants_and_revocations(
     assert put_role(OLD_ROLE, document) == Role("r", Access(read, write))
 
 
+def test_only_etcds_default_can_be_revoked_from_a_guest_that_lacks_it() -> None:
+    def revoke(name: str, patterns: str) -> Role:
+        document = f'{{"role":"{name}","revoke":{{"kv":{patterns}}}}}'
+        return put_role(Role(name, Access((), ())), document, name)
+
+    for patterns in ('{"read":["/*"]}', '{"write":["/*"]}', '{"read":["/*"],"write":["/*"]}'):
+        assert revoke("guest", patterns) == Role("guest", Access((), ()))
+    for name, patterns in (
+        ("r", '{"read":["/*"]}'),
+        ("guest", '{"read":["/a*"]}'),
+        ("guest", '{"read":["/*"],"write":["/a"]}'),
+    ):
+        with pytest.raises(AuthError, match="Role not updated"):
+            revoke(name, patterns)
+
+
 ROLE_NOT_UPDATED = "auth: Role not updated. Use grant/revoke to update the role."
 ROOT_ROLE = "auth: Cannot modify role root: is root role."
 BOTH = "Role JSON contains both permissions and grant/revoke"

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.auth.model import GUEST_ROLE, Access, Names, Role
+from kvraft.core.auth.model import Access, Names, Role
 from kvraft.core.auth.permission import (
     Rules,
     compile_patterns,
@@ -65,8 +65,8 @@ def test_recursive_access_requires_a_trailing_star(
     assert compile_patterns((pattern,)).match(path, recursive=True) == matches
 
 
-def test_default_guest_can_access_every_path_except_the_empty_one() -> None:
-    guest = compile_role(GUEST_ROLE)
+def test_a_slash_and_a_star_cover_every_path_except_the_empty_one() -> None:
+    guest = compile_role(Role("guest", Access(("/*",), ("/*",))))
     for write in (False, True):
         assert guest.allow(b"/any/key", write, False)
         assert guest.allow(b"/", write, True)

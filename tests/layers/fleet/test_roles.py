@@ -21,8 +21,6 @@ async def test_each_layer_can_write_only_its_own_keys():
             await guest.auth.add_role(name, read=[f"{tree}*"], write=[f"{tree}*"])
             await guest.auth.add_user(name, "secret", [name])
         await guest.auth.enable()
-        async with node.client(username="root", password="secret") as root:
-            await root.auth.revoke("guest", read=["/*"], write=["/*"])
         for name, tree in TREES.items():
             async with node.client(username=name, password="secret") as user:
                 await user.set(f"{tree}/key", "value")

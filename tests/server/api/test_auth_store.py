@@ -87,6 +87,21 @@ def test_missing_initial_records_are_created(member: Member) -> None:
     assert all(member.store.get_record(name) is not None for name, _ in model.FIRST_RECORDS)
 
 
+def test_enabling_auth_gives_a_missing_guest_no_access_and_keeps_an_existing_one() -> None:
+    member = Log(1).members[0]
+    member.put_user(User("root", "p"))
+    empty = b'{"role":"guest","permissions":{"kv":{"read":[],"write":[]}}}'
+    for _ in range(2):
+        assert error_of(member.auth.enable) is None
+        assert member.store.get_record(b"/2/roles/guest") == empty, "guests have access"
+        assert error_of(member.auth.delete_role, "guest") is None
+        assert error_of(member.auth.disable) is None
+    reader = Role("guest", Access(("/*",), ()))
+    put_role(member, reader)
+    assert error_of(member.auth.enable) is None
+    assert member.auth.role("guest") == reader
+
+
 def test_enabling_auth_creates_the_guest_role_once(
     member: Member, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -241,8 +241,8 @@ def protect(page, cluster, *, guest_reads=False) -> None:
     change("roles/app", role="app", permissions={"kv": {"read": ["/app/*"], "write": []}})
     change("users/alice", user="alice", password="pw", roles=["app"])
     change("enable")
-    revoked = {"read": [] if guest_reads else ["/*"], "write": ["/*"]}
-    change("roles/guest", role="guest", revoke={"kv": revoked})
+    if guest_reads:
+        change("roles/guest", role="guest", grant={"kv": {"read": ["/*"]}})
 
 
 def log_in(page, user, password):

@@ -59,7 +59,6 @@ def cluster():
         client.set("/a", "secret of v2")
         client.auth.add_user("root", "pw")
         client.auth.enable()
-        cluster.client(username="root", password="pw").auth.remove_role("guest")
         trust = ssl.create_default_context(cafile=cluster.ca_file)
         for method, message in (
             ("lease/grant", {"TTL": 3600, "ID": 0xABC}),

@@ -92,8 +92,6 @@ def enable_v2_auth(session):
     session.http("PUT", "/v2/auth/users/root", {"user": "root", "password": "secret"})
     assert session.http("PUT", "/v2/auth/enable").is_success
     session.credentials = (("authorization", "Basic " + b64encode(b"root:secret").decode()),)
-    revoke = {"role": "guest", "revoke": {"kv": {"read": ["/*"], "write": ["/*"]}}}
-    assert session.http("PUT", "/v2/auth/roles/guest", revoke).is_success
     session.sent.clear()
 
 

@@ -157,6 +157,14 @@ def differs_on_purpose(request: Request) -> bool:
     return path != "/v2/keys/" and path.endswith("/") or bool(query) and request.method == "DELETE"
 
 
+def closes_guest(request: Request) -> bool:
+    """kvraft accepts the revocation of `/*` from the role guest even if it changes nothing."""
+    if (request.method, request.path) != ("PUT", "/v2/auth/roles/guest"):
+        return False
+    revoked = (json.loads(request.body or "{}").get("revoke") or {}).get("kv") or {}
+    return {pattern for patterns in revoked.values() for pattern in patterns or ()} == {"/*"}
+
+
 def random_credentials(rng: random.Random) -> str | None:
     kind = rng.random()
     if kind < 0.4:
@@ -187,6 +195,8 @@ def test_random_auth_requests_get_the_same_responses(tmp_path: Path, seed: int) 
         )
 
         def send_to_both(request: Request) -> None:
+            if closes_guest(request):
+                return
             role = request.path.partition("/v2/auth/roles/")[2]
             if request.method == "DELETE" and role not in ("", "root"):
                 # kvraft revokes a deleted role from its users, and etcd does not.
@@ -205,6 +215,9 @@ def test_random_auth_requests_get_the_same_responses(tmp_path: Path, seed: int) 
             send_to_both(Request("DELETE", f"/v2/auth/users/{name}"))
             document = json.dumps({"user": name, "password": "p", "roles": ["r1", "gone", "r2"]})
             send_to_both(Request("PUT", f"/v2/auth/users/{name}", document))
+        # kvraft would create a missing guest role without permissions.
+        guest = {"role": "guest", "permissions": {"kv": {"read": ["/*"], "write": ["/*"]}}}
+        send_to_both(Request("PUT", "/v2/auth/roles/guest", json.dumps(guest)))
         send_to_both(Request("PUT", "/v2/auth/enable"))
         for _ in range(PROTECTED_STEPS):
             draw = random_key if rng.random() < 0.7 else random_admin

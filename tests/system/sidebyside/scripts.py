@@ -312,6 +312,8 @@ auth disable
 auth enable
 user add root:rootpw
 user get root
+role add guest
+role grant guest --path '/*' --readwrite
 auth enable
 auth enable
 {root}auth enable
