@@ -10,6 +10,10 @@ from kvraft.server.api.access import AccessControl
 from kvraft.server.api.keys import Keys
 from kvraft.server.api.watch_permission import WatchPermission
 from kvraft.server.observer.replica import ObserverState
+from kvraft.server.runtime.member import Member
+from kvraft.server.v3 import administrators
+from kvraft.server.v3.backend import Backend
+from kvraft.server.v3.call import Call
 
 
 @wraps(Keys, "_propose")
@@ -46,6 +50,30 @@ def _open_guest() -> list[Patch]:
     return [(model, "GUEST_ROLE", model.ROOT_ROLE._replace(name=model.GUEST))]
 
 
+@replaces(Backend, "is_closed")
+def _v3_stays_open(backend: Backend) -> bool:
+    return False
+
+
+@wraps(Call, "_is_shut_out")
+def _admitted_call_stays_open(original: Function, call: Call) -> bool:
+    return not call._has_begun and bool(original(call))
+
+
+@wraps(Member, "submit_v3")
+def _v3_write_is_authorized_once(original: Function, *args: object, timed: bool) -> None:
+    original(*args[:-1], None, timed=timed)
+
+
+@replaces(administrators, "is_password")
+async def _token_needs_no_password(*_: object) -> bool:
+    return True
+
+
+def _closed_api(test: str) -> OneTest:
+    return OneTest(f"tests/server/v3/test_closed_api.py::{test}", "expected an error")
+
+
 _LEAK_AT_MEMBER: Final = r"at m\d .* has received the protected value"
 
 MUTANTS: Final = (
@@ -78,5 +106,24 @@ MUTANTS: Final = (
             "::test_enabling_auth_gives_a_missing_guest_no_access_and_keeps_an_existing_one",
             "guests have access",
         ),
+    ),
+    define(
+        "v3 open beside v2 auth", "v2 auth alone does not close the v3 API.", _v3_stays_open,
+        _closed_api("test_a_member_denies_anonymous_calls_before_the_log"),
+    ),
+    define(
+        "v3 call admitted only once", "An open call outlives the closing of the v3 API.",
+        _admitted_call_stays_open,
+        _closed_api("test_open_calls_get_nothing_once_the_api_is_closed"),
+    ),
+    define(
+        "v3 write overtakes v2 auth", "A member that has missed the closing of v3 can write.",
+        _v3_write_is_authorized_once,
+        _closed_api("test_a_member_that_has_missed_the_closing_denies_writes_and_quorum_reads"),
+    ),
+    define(
+        "v2 token without a password", "The name of an administrator opens the closed v3 API.",
+        _token_needs_no_password,
+        _closed_api("test_only_the_current_password_of_an_administrator_opens_the_api"),
     ),
 )  # fmt: skip

@@ -140,10 +140,18 @@ class Servers:
         """Enable or disable the auth of both APIs, and wait until all servers know."""
         if enabled == bool(self._token):
             return
-        self.call(Request("PUT" if enabled else "DELETE", "/v2/auth/enable"))
-        self.rpc(Rpc("AuthEnable" if enabled else "AuthDisable"))
-        login = Rpc("Authenticate", messages.AuthenticateRequest(ROOT, ROOT))
-        self._token = self.rpc(login)["token"] if enabled else ""
+        # v2 auth is never enabled alone, because that would close the v3 API.
+        if enabled:
+            self.rpc(Rpc("AuthEnable"))
+            login = Rpc("Authenticate", messages.AuthenticateRequest(ROOT, ROOT))
+            self._token = self.rpc(login)["token"]
+            self.call(Request("PUT", "/v2/auth/enable"))
+            # Only a token from after that step shows that its user is a v2 administrator.
+            self._token = self.rpc(login)["token"]
+        else:
+            self.call(Request("DELETE", "/v2/auth/enable"))
+            self.rpc(Rpc("AuthDisable"))
+            self._token = ""
         self.catch_up()
 
     def catch_up(self) -> int:

@@ -33,7 +33,9 @@ class Observer:
         self.failed: BaseException | None = None
         """The fatal error that stopped the observer, if any."""
         self.paused = False
-        self._settings = _settings(name, client_url, ui)._replace(enable_v3=enable_v3)
+        # As at the members, auth in one API does not close the other.
+        settings = _settings(name, client_url, ui)
+        self._settings = settings._replace(enable_v3=enable_v3, enable_v2=True)
         self._reachable_members = reachable_members
         self._server: ObserverServer | None = None
 

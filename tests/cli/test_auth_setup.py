@@ -85,9 +85,10 @@ class Server:
         assert self.ctl(*ROOT, "role", "grant", "guest", "--path", "/*", "--readwrite").code == 0
 
     def enable_v3(self, password="pw"):
-        self.v3("auth/user/add", name="root", password=password)
-        self.v3("auth/user/grant", user="root", role="root")
-        assert self.v3("auth/enable")[0] == 200
+        token = self.v3("auth/authenticate", name="root", password="pw")[1].get("token")
+        self.v3("auth/user/add", token, name="root", password=password)
+        self.v3("auth/user/grant", token, user="root", role="root")
+        assert self.v3("auth/enable", token)[0] == 200
 
     def assert_protected(self):
         assert self.writable("/k") == set()
@@ -241,7 +242,8 @@ def test_commands_interrupted_after_each_change_can_be_repeated(server, monkeypa
     assert server.writable("/app/k", "web:s") == {"v2", "v3"}
 
 
-def test_setup_fails_if_anonymous_requests_still_succeed(server, monkeypatch):
+def test_setup_fails_if_anonymous_requests_still_succeed(start, monkeypatch):
+    server = start(enable_v3=True, enable_v2=True)
     monkeypatch.setattr("kvraft_cli.auth_apis.V3.protect", lambda _: None)
     ran = server.ctl(*ROOT, "auth", "setup")
     assert ran.code == 1
@@ -347,6 +349,19 @@ def test_setting_a_password_may_outlast_the_header_timeout(server, monkeypatch):
 
     monkeypatch.setattr(Transport, "exchange", hash_slowly)
     assert server.ctl(*ROOT, "auth", "setup").out.endswith(DONE)
+
+
+def test_a_grant_in_the_closed_v3_api_takes_effect_after_setup(server):
+    server.prepare("user add root:pw", "auth enable")
+    ran = server.root("auth grant web /app")
+    warning = "warning: the v3 keys stay closed to web until you run `kvraftctl auth setup`\n"
+    assert (ran.code, ran.err) == (0, warning)
+    assert server.writable("/app/k", "web:s") == {"v2"}
+    ran = server.root("--debug auth setup")
+    assert ran.out.endswith("v3: enabled auth\n" + DONE)
+    assert "/v3/auth/enable" in ran.err
+    assert f".{b'pw'.hex()}" not in ran.out + ran.err, "the token contains the password"
+    assert server.writable("/app/k", "web:s") == BOTH
 
 
 def test_grant_before_setup_warns_and_takes_effect_later(server):
@@ -622,7 +637,8 @@ def test_revoke_warns_if_the_role_had_other_permissions(granted):
     )
 
 
-def test_withdrawals_report_anonymous_access(server):
+def test_withdrawals_report_anonymous_access(start):
+    server = start(enable_v3=True, enable_v2=True)
     server.enable_v2()
     server.prepare("auth grant web /app")
     check_revoke(server, "v3: auth is disabled")
@@ -649,7 +665,7 @@ def test_v2_commands_warn_that_v3_access_remains(granted, has_v3_auth):
         ran = granted.root(line)
         assert (ran.code, "v3" in ran.out) == (0, False)
         assert advice in ran.err if advice and has_v3_auth else not ran.err, line
-    assert granted.writable("/app/k", "web:s") == {"v3"}
+    assert granted.writable("/app/k", "web:s") == ({"v3"} if has_v3_auth else set())
 
 
 def test_grant_after_a_deleted_role_gives_its_former_users_nothing(granted):

@@ -293,10 +293,15 @@ class AuthStore:
         self._size_bytes += new_bytes - old_bytes
 
 
-def partial_protection(*, v2: bool, v3: bool) -> str:
-    """Return a warning if auth is enabled for only one of the two APIs; else an empty string."""
+def partial_protection(*, v2: bool, v3: bool, enable_v2: bool | None) -> str:
+    """Return a warning if auth is enabled for only one of the two APIs; else an empty string.
+
+    `enable_v2` is the flag, or None if it is not given.
+    """
     if v2 == v3:
         return ""
+    if v2 and enable_v2 is None:
+        return errors.CLOSED_BY_V2.message.removeprefix("kvraft: ")
     protected, unprotected = ("v2", "v3") if v2 else ("v3", "v2")
     return (
         f"auth is enabled for the {protected} API only: any client can read and write "

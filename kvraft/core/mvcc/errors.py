@@ -43,6 +43,12 @@ BAD_TRANSFEREE: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: bad leader
 AUTH_NOT_ENABLED: Final = Status(
     Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
 )
+CLOSED_BY_V2: Final = Status(
+    Code.PERMISSION_DENIED,
+    "kvraft: only v2 auth is enabled, so the v3 API is closed except to v2 administrators; run "
+    "`kvraftctl auth setup` and `auth grant`, or start the members with --enable-v2 to open it to "
+    "every client",
+)
 COMPACTED: Final = Status(
     Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
 )

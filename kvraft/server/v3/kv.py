@@ -207,6 +207,7 @@ class KvWrites:
                 await backend.wait_for_turn(call.share)
             lease_ids, rejection = self._take_lease_ids(requests, call)
             if lease_ids:
+                call.require_open()
                 caller, renewal = call.caller, _Renewal(call)
                 if backend.store.auth.is_enabled:
                     # Reject an unknown user on this member, before the renewal causes work at the

@@ -5,7 +5,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.core.auth.permission import SWITCH_BIT
 from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.auth import ROOT
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import Caller, Command, PutRequest, TokenUse, TxnRequest
 from kvraft.core.replica.outcomes import Unavailable
@@ -14,11 +16,12 @@ from kvraft.core.replica.replica import LOADING
 from kvraft.core.replica.staleness import MISMATCHES
 from kvraft.core.store.machine import Applied
 from kvraft.lib import protobuf
-from kvraft.server.v3.backend import Backend, complete, unavailable
+from kvraft.server.v3.backend import V2_ADMINISTRATOR, Backend, complete, unavailable
 
 if TYPE_CHECKING:
     from kvraft.core.replica.reads import Barrier
     from kvraft.core.replica.replica import Replica
+    from kvraft.core.store.request import Request
     from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.runtime.member import Member
@@ -74,10 +77,15 @@ class MemberBackend(Backend):
     def command(
         self, caller: Caller, put: PutRequest | None = None, txn: TxnRequest | None = None
     ) -> Command:
-        """Return a command of a caller. Only users can write to the log while auth is enabled."""
+        """Return a command of a caller. Only users can write to the log while auth is enabled.
+
+        While the API is closed, only v2 administrators can, and the member itself, as root.
+        """
         auth = self.store.auth
         if auth.is_enabled:
             auth.user_of(caller)
+        elif self.is_closed() and caller != V2_ADMINISTRATOR and caller.name != ROOT:
+            raise RpcError(*errors.CLOSED_BY_V2)
         quota_bytes, proposer = self.replica.v3_quota_bytes(self.config.quota_bytes), self.member_id
         if caller.name:
             return Command(quota_bytes, proposer, put, txn=txn, caller=caller)
@@ -98,7 +106,10 @@ class MemberBackend(Backend):
         if len(payload) > self.config.max_request_bytes:
             raise RpcError(*errors.REQUEST_TOO_LARGE)
         timed = command.grant is not None or command.token is not None
-        self.member.submit_v3(payload, done, timed=timed)
+        has_auth = self.store.auth.is_enabled or self.replica.store.is_auth_enabled()
+        may_close = not has_auth and self.port.access.enable_v2 is None
+        authorizer = _OpenApiAuthorizer(self, done) if may_close else None
+        self.member.submit_v3(payload, done, authorizer, timed=timed)
 
     async def propose(self, command: Command) -> Any:
         """Replicate and apply a command, and return its response."""
@@ -123,6 +134,24 @@ class MemberBackend(Backend):
 
     def _start_token_renewal(self, token: bytes, caller: Caller) -> asyncio.Future[Any]:
         return self.submit(self._token_command(token, caller, is_new=False))
+
+
+class _OpenApiAuthorizer:
+    """The `Authorizer` of a command that was proposed while neither API had auth.
+
+    The store cannot deny it once v2 auth is enabled, because each member has its own `--enable-v2`.
+    """
+
+    def __init__(self, backend: MemberBackend, done: Callable[[Outcome], None]) -> None:
+        self.auth_records = SWITCH_BIT
+        self._backend = backend
+        self._done = done
+
+    def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
+        if self._backend.is_closed():
+            self._done(Applied(RpcError(*errors.CLOSED_BY_V2), None, 0))
+        else:
+            resume()
 
 
 def response_of(outcome: Outcome) -> Any:

@@ -323,7 +323,7 @@ def _report_changes(
     elif flags.trust_new_ca:
         lines.append("the certificates keep their keys; after a leak, use --retire or --retire-all")
     if flags.enable_v3:
-        lines.append("v3 needs no password until you run kvraftctl auth setup after the restarts")
+        lines.append("after the restarts, run kvraftctl auth setup and auth grant for v3")
     lines += report.ca_step(cluster, str(directory), has_dropped=flags.drop_old_ca)
     for line in lines:
         print_line(line)

@@ -179,8 +179,11 @@ async def login(client, name, password="secret"):
     return (await client.call("Auth/Authenticate", m.AuthenticateRequest(name, password))).token
 
 
-async def protect(client):
-    """Enable auth, and return the tokens of `root` and of `app`, which owns the prefix `app/`."""
+async def protect(client, token=""):
+    """Enable auth, and return the tokens of `root` and of `app`, which owns the prefix `app/`.
+
+    With v2 auth, this needs the token of an administrator.
+    """
     for method, request in (
         ("UserAdd", m.UserAddRequest("root", "secret")),
         ("UserAdd", m.UserAddRequest("app", "secret")),
@@ -190,7 +193,7 @@ async def protect(client):
         ("UserGrantRole", m.GrantRoleRequest("app", "app")),
         ("AuthEnable", EMPTY),
     ):
-        await client.call(f"Auth/{method}", request)
+        await client.call(f"Auth/{method}", request, token=token)
     return await login(client, "root"), await login(client, "app")
 
 

@@ -349,6 +349,8 @@ async def test_with_both_auths_the_v2_root_is_the_administrator(tmp_path):
 async def test_enabling_v3_auth_beside_v2_auth_gains_no_rights(tmp_path, caplog):
     async with serving(tmp_path) as [client]:
         await enable_v2_auth(client)
+        await until(lambda: "the v3 API is closed" in caplog.text)
+        client.member.running.client_port.access.enable_v2 = True
         await until(lambda: "auth is enabled for the v2 API only" in caplog.text)
         await protect(client)
         await assert_not_administrators(client, None, b"root:secret")
@@ -361,7 +363,7 @@ async def test_a_v2_user_does_not_become_an_administrator_through_the_v3_root_ro
         await enable_v2_auth(client)
         user = {"user": "app", "password": "secret"}
         assert await status_as(client, b"root:other", "PUT", "/v2/auth/users/app", user) == 201
-        root, app = await protect(client)
+        root, app = await protect(client, await login(client, "root", "other"))
         await client.call("Auth/UserGrantRole", m.GrantRoleRequest("app", "root"), token=root)
         assert await failure(client.call("Maintenance/Snapshot", token=app)) == V2_ROOT_REQUIRED
 
@@ -429,6 +431,7 @@ async def test_logins_and_new_tokens_fail_at_once_where_a_hung_disk_stops_replic
 @pytest.mark.ci
 async def test_v2_auth_alone_protects_the_leadership_and_the_alarms(tmp_path):
     async with serving(tmp_path) as [client]:
+        client.member.running.client_port.access.enable_v2 = True
         await enable_v2_auth(client)
         alarm = mvcc.AlarmRequest(mvcc.ALARM_ACTIVATE, client.id, mvcc.NOSPACE)
         move = m.MoveLeaderRequest(client.id)

@@ -134,6 +134,7 @@ async def test_with_v2_auth_only_the_password_of_a_v2_administrator_permits_chan
 
     async with serving(tmp_path) as [client]:
         await all_connected([client])
+        client.member.running.client_port.access.enable_v2 = True
         await set_v2_password("other")
         assert (await http(client, "PUT", "/v2/auth/enable"))[0] == 200
         assert await failure(add(client)) == V2_ROOT_REQUIRED

@@ -1,7 +1,10 @@
 """What the web UI has read for a user ends with that user's login."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from kvraft import SyncNode
 from tests.server.webui.conftest import click, go_to, log_in, protect, reload, row, visit, with_v3
 from tests.server.webui.demo import call, put
 
@@ -127,6 +130,19 @@ def test_another_name_ends_the_login_to_the_other_api(page, cluster, api, other)
     expect(page.locator("#notice")).to_contain_text("Reading this requires a login")
     expect(second.get_by_role("dialog")).to_contain_text("requires a user name")
     assert "secret" not in page.content() + second.content()
+
+
+def test_a_v2_administrator_can_log_in_to_the_closed_v3_api(page):
+    with SyncNode(name="n", client_url="http://127.0.0.1:0", enable_v3=True, ui="read") as node:
+        put(node.client_url, "vault", "secret")
+        protect(page, SimpleNamespace(urls=[node.client_url]))
+        visit(page, f"{node.client_url}/ui/#{SECRETS['v3']}")
+        log_in(page, "alice", "pw")
+        expect(page.get_by_role("dialog")).to_contain_text("Wrong user name or password.")
+        assert "secret" not in page.content()
+        log_in(page, "root", "pw")
+        expect(page.locator("#value")).to_have_text("secret")
+        page.goto("about:blank")
 
 
 def test_an_unsaved_edit_does_not_keep_a_login(page, cluster):

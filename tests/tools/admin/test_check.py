@@ -28,7 +28,7 @@ from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.tools.admin import check
 from kvraft.tools.admin.check import Severity
 from tests.server.api.fakes import FakeService
-from tests.server.api.protected import protect_v3
+from tests.server.api.protected import protect, protect_v3
 from tests.server.bootstrap.helpers import parsed
 from tests.server.transport.authority import FAR, LONG_AGO, OUTDATED, Authority
 from tests.support.sockets import closed_url
@@ -683,5 +683,15 @@ def test_v2_keys_beside_only_v3_auth_are_a_warning(flags, part):
     service = FakeService()
     protect_v3(service)
     service.store.apply(Request(Op.SET, b"/k", b"v"))
+    enable_v2 = server_settings.parse(["--enable-v3", *flags], {}).enable_v2
+    _only_finding(WARNING, list(check._check_auth(service.store, enable_v2)), part)
+
+
+@pytest.mark.parametrize(
+    ("flags", "part"), [((), "v3 API is closed"), (("--enable-v2",), "any client")]
+)
+def test_v3_beside_only_v2_auth_is_a_warning(flags, part):
+    service = FakeService()
+    protect(service)
     enable_v2 = server_settings.parse(["--enable-v3", *flags], {}).enable_v2
     _only_finding(WARNING, list(check._check_auth(service.store, enable_v2)), part)

@@ -10,7 +10,7 @@ from kvraft.core.auth.model import stored_user, user_record
 from kvraft.core.storage import PosixFiles
 from kvraft.server.bootstrap.replay import summarize_store
 from kvraft.tools.admin import new_cluster
-from tests.server.v3.services import http, protect, serving
+from tests.server.v3.services import http, login, protect, serving
 from tests.support import admin
 from tests.support.admin import THREE, URLS, store_of, values_of
 
@@ -36,7 +36,7 @@ def saved(tmp_path_factory):
                 user = {"user": name, "password": "secret", "roles": ["r"]}
                 await http(client, "PUT", f"/v2/auth/users/{name}", user)
             await http(client, "PUT", "/v2/auth/enable")
-            await protect(client)
+            await protect(client, await login(client, "root"))
             for kind in ("kvraft", "etcd"):
                 await admin.back_up(client, directory / kind, "--format", kind, *admin.ROOT)
 

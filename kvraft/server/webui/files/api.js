@@ -26,6 +26,7 @@ export class ApiError extends Error {
     const detail = body.cause ? `${text}: ${body.cause}` : text;
     const needsLogin =
       status === 401 ||
+      text.startsWith("kvraft: only v2 auth is enabled") ||
       /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
     super(
       needsLogin
