@@ -14,6 +14,7 @@ from kvraft.server.runtime.member import Member
 from kvraft.server.v3 import administrators
 from kvraft.server.v3.backend import Backend
 from kvraft.server.v3.call import Call
+from kvraft.tools.admin import etcd_import
 
 
 @wraps(Keys, "_propose")
@@ -68,6 +69,11 @@ def _v3_write_is_authorized_once(original: Function, *args: object, timed: bool)
 @replaces(administrators, "is_password")
 async def _token_needs_no_password(*_: object) -> bool:
     return True
+
+
+@replaces(etcd_import, "_revoke_missing_roles")
+def _import_keeps_missing_roles(records: dict[bytes, bytes]) -> list[str]:
+    return []
 
 
 def _closed_api(test: str) -> OneTest:
@@ -125,5 +131,13 @@ MUTANTS: Final = (
         "v2 token without a password", "The name of an administrator opens the closed v3 API.",
         _token_needs_no_password,
         _closed_api("test_only_the_current_password_of_an_administrator_opens_the_api"),
+    ),
+    define(
+        "import keeps deleted roles", "A user from etcd inherits a new role with an old name.",
+        _import_keeps_missing_roles,
+        OneTest(
+            "tests/tools/admin/test_etcd_import.py::test_users_lose_the_roles_that_etcd_deleted",
+            "a deleted role is still granted",
+        ),
     ),
 )  # fmt: skip

@@ -17,14 +17,17 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from urllib.parse import quote
 
 import pytest
 
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, call, wait_until
+from kvraft.core.auth import model
 from kvraft.core.store.event import rfc3339
 from kvraft.lib.protobuf import encode
 from kvraft.tools.admin import etcd_files as files
+from kvraft.tools.admin import etcd_import
 from kvraft.tools.admin.etcd_import import _MemberChange, _V3Request
 from tests.support import etcdctl as v3
 from tests.support.admin import (
@@ -158,6 +161,28 @@ def restore(run, tmp_path):
         return done
 
     return restorer
+
+
+def test_users_lose_the_roles_that_etcd_deleted():
+    held = {"root": ["root"], "ann": ["gone", "kept", "root"], "bob": ["gone"], "eve": None}
+    documents = {
+        model.user_record(name): json.dumps({"user": name, "password": "hash", "roles": roles})
+        for name, roles in held.items()
+    }
+    documents |= {model.role_record(name): json.dumps({"role": name}) for name in ("gone", "kept")}
+    writes = [write(record, document.encode()) for record, document in documents.items()]
+    with TemporaryDirectory() as directory:  # A mutant runs this test too, without fixtures.
+        build(Path(directory), log_of(*writes, write(b"/2/roles/gone", method=b"DELETE")))
+        imported = etcd_import.read(directory, None, lambda *_: None, False, "left")
+    records = imported.store.records()
+    for name, roles in ("ann", ("kept", "root")), ("bob", ()):
+        user = model.stored_user(name, records[model.user_record(name)])
+        assert user == model.User(name, "hash", roles), "a deleted role is still granted"
+    for record in map(model.user_record, ("root", "eve")):
+        assert records[record] == documents[record].encode()
+    assert [note for note in imported.notes if "role" in note] == [
+        f"the v2 user {name!r} loses the missing role 'gone'" for name in ("ann", "bob")
+    ]
 
 
 POST, DEEP = write(b"/1/q", b"v", b"POST"), b"/1" + b"/d" * 200
