@@ -6,6 +6,7 @@ from jepsen_like.mutants.mutant import Function, LayerRuns, OneTest, Patch, defi
 from kvraft.core.auth import model
 from kvraft.core.auth.model import User
 from kvraft.core.replica.reads import Readiness
+from kvraft.server.api import auth_store
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.keys import Keys
 from kvraft.server.api.watch_permission import WatchPermission
@@ -76,6 +77,10 @@ def _import_keeps_missing_roles(records: dict[bytes, bytes]) -> list[str]:
     return []
 
 
+def _long_passwords() -> list[Patch]:
+    return [(auth_store, "MAX_PASSWORD_BYTES", 1 << 20)]
+
+
 def _closed_api(test: str) -> OneTest:
     return OneTest(f"tests/server/v3/test_closed_api.py::{test}", "expected an error")
 
@@ -138,6 +143,14 @@ MUTANTS: Final = (
         OneTest(
             "tests/tools/admin/test_etcd_import.py::test_users_lose_the_roles_that_etcd_deleted",
             "a deleted role is still granted",
+        ),
+    ),
+    define(
+        "long password accepted", "A new password may have bytes that bcrypt ignores.",
+        _long_passwords,
+        OneTest(
+            "tests/server/api/test_auth_store.py::test_a_password_above_72_bytes_cannot_be_set",
+            "AuthError",
         ),
     ),
 )  # fmt: skip

@@ -6,7 +6,6 @@ lazy import bcrypt
 
 lazy from kvraft.core.mvcc import messages
 lazy from kvraft.embedded.node import Node
-lazy from kvraft.server.api.password import MAX_PASSWORD_BYTES
 lazy from kvraft.server.v3.member_backend import MemberBackend
 
 type TlsMode = bool | Literal["mutual"]
@@ -58,7 +57,7 @@ async def enable_v3_auth(leader: Node, password: str) -> None:
     if backend.store.auth.is_enabled:
         return
     salt = bcrypt.gensalt(_BCRYPT_COST, prefix=b"2a")
-    password_hash = bcrypt.hashpw(password.encode()[:MAX_PASSWORD_BYTES], salt).decode()
+    password_hash = bcrypt.hashpw(password.encode(), salt).decode()
     for change in (
         messages.AuthChange(messages.USER_ADD, ROOT, password_hash=password_hash),
         messages.AuthChange(messages.ROLE_ADD, role=ROOT),

@@ -203,6 +203,8 @@ def test_invalid_options_are_rejected():
         Server(tls="yes")
     with pytest.raises(ControlError, match="auth: must be True, False or the password"):
         Server(auth=("root", "secret"))
+    with pytest.raises(ControlError, match="auth: the password has more than 72 bytes"):
+        Server(auth="x" * 73)
     with pytest.raises(ValueError, match="quota.backend.bytes"):
         Server(quota_backend_bytes="much")
     with Cluster(1, tls=True) as cluster, pytest.raises(ControlError, match="with tls"):

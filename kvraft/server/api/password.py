@@ -50,8 +50,13 @@ MAX_REMEMBERED_PASSWORDS: Final = 4096
 
 # etcd uses the same cost, and its hashes are interchangeable with ours.
 BCRYPT_COST: Final = 10
-# bcrypt ignores the bytes after this length, so a longer password is cut off, as in etcd 2.3.
+# bcrypt ignores the bytes after this length, so a new password may not be longer. A login is cut
+# off here, because etcd and earlier releases have stored the hashes of longer passwords.
 MAX_PASSWORD_BYTES: Final = 72
+PASSWORD_TOO_LONG: Final = (
+    f"the password has more than {MAX_PASSWORD_BYTES} bytes, and bcrypt would ignore the rest; "
+    "use a shorter one"
+)
 # The password of an unknown user is checked against this hash, so that it takes equally long.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
 
@@ -183,8 +188,8 @@ class Passwords:
         return True
 
     def hash(self, password: bytes, done: Hashed) -> None:
-        """Hash a new password; the callback gets None if the queue is full."""
-        job = _Job(_NEW_PASSWORDS, [], partial(_hash, password[:MAX_PASSWORD_BYTES]), done)
+        """Hash a new password of a valid length; the callback gets None if the queue is full."""
+        job = _Job(_NEW_PASSWORDS, [], partial(_hash, password), done)
         self._submit(job, has_room=len(self._queues.get(_NEW_PASSWORDS, ())) < MAX_PASSWORD_JOBS)
 
     def close(self) -> None:

@@ -18,7 +18,7 @@ from kvraft.core.auth import model
 from kvraft.core.store.snapshot import with_records
 from kvraft.errors import KvraftError
 from kvraft.lib.files import read_at_most
-from kvraft.server.api.password import BCRYPT_COST, MAX_PASSWORD_BYTES
+from kvraft.server.api.password import BCRYPT_COST, MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG
 lazy from kvraft.core.mvcc import messages
 lazy from kvraft.tools.admin.new_cluster import VerifiedBackup
 
@@ -58,6 +58,8 @@ def read(path: str | None) -> bytes | None:
         raise InvalidPassword("the password is empty")
     if len(data) > MAX_FILE_BYTES or any(each in password for each in "\0\r\n"):
         raise InvalidPassword("--root-password-file must contain one short line of UTF-8")
+    if len(password.encode()) > MAX_PASSWORD_BYTES:
+        raise InvalidPassword(PASSWORD_TOO_LONG)
     return password.encode()
 
 
@@ -114,4 +116,4 @@ def _hash(password: bytes, digest: bytes) -> str:
     """The digest covers the old hashes and their random salts, so no two clusters share a salt."""
     salt = b64encode(sha256(b"root salt" + digest).digest()[:_SALT_BYTES]).rstrip(b"=")
     settings = b"$2a$%02d$%b" % (BCRYPT_COST, salt.translate(_TO_BCRYPT_BASE64))
-    return bcrypt.hashpw(password[:MAX_PASSWORD_BYTES], settings).decode("ascii")
+    return bcrypt.hashpw(password, settings).decode("ascii")

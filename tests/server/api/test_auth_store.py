@@ -79,6 +79,17 @@ def test_invalid_change_writes_nothing(member: Member) -> None:
     assert (member.store.index, member.passwords.hashed) == (0, 0)
 
 
+def test_a_password_above_72_bytes_cannot_be_set() -> None:
+    member, longest = Log(1).members[0], "\u00e9" * 36
+    for _ in range(2):  # a new user, and then a change
+        before = member.store.index
+        [(error, _, _)] = member.put_user(User("u", longest + "x"))
+        assert "more than 72 bytes" in text_of(error)
+        assert member.store.index == before
+        member.put_user(User("u", longest))
+        assert member.auth.user("u").password == f"hash of {longest}"
+
+
 def test_missing_initial_records_are_created(member: Member) -> None:
     member.store.apply(Request(Op.PUT_RECORD, b"/2", b"", directory=True))
     member.store.apply(Request(Op.PUT_RECORD, b"/2/roles", b"", directory=True))

@@ -84,7 +84,7 @@ async def test_hashes_use_the_etcd_format_and_cost(passwords: Passwords) -> None
 
 @pytest.mark.usefixtures("cheap")
 async def test_only_the_first_72_bytes_of_a_password_are_compared(passwords: Passwords) -> None:
-    hashed = await make(passwords, b"x" * 100)
+    hashed = await make(passwords, b"x" * 72)
     assert await check(passwords, "u", hashed, b"x" * 72) is True
     assert await check(passwords, "u", hashed, b"x" * 72 + b"other") is True
     assert await check(passwords, "u", hashed, b"x" * 71) is False

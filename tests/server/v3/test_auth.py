@@ -241,6 +241,24 @@ async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, ca
 
 
 @pytest.mark.ci
+async def test_a_password_above_72_bytes_cannot_be_set_but_still_logs_in(tmp_path):
+    longest = "\u00e9" * 36
+    async with serving(tmp_path) as [client]:
+        root, _ = await protect(client)
+        call = partial(client.call, token=root)
+        for method, request in (
+            ("Auth/UserAdd", m.UserAddRequest("new", longest + "x")),
+            ("Auth/UserChangePassword", m.PasswordRequest("app", longest + "x")),
+        ):
+            code, message = await failure(call(method, request))
+            assert (code, "more than 72 bytes" in message) == (errors.Code.INVALID_ARGUMENT, True)
+        assert await login(client, "app")
+        # etcd stores this hash for any longer password with the same beginning.
+        await call("Auth/UserChangePassword", m.PasswordRequest("app", longest))
+        assert await login(client, "app", longest + " and the rest")
+
+
+@pytest.mark.ci
 async def test_the_gateway_takes_a_token_in_the_authorization_header(tmp_path):
     async with serving(tmp_path) as [client]:
         await protect(client)

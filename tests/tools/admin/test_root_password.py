@@ -98,7 +98,7 @@ def test_members_get_the_same_state_and_only_roots_password_changes(
 
 
 def test_members_with_different_passwords_do_not_form_one_cluster(restore):
-    assert cluster_id(restore("a", b"x" * 100)) != cluster_id(restore("b", b"other"))
+    assert cluster_id(restore("a", b"x" * 72)) != cluster_id(restore("b", b"other"))
 
 
 def test_a_source_without_root_is_rejected(restore, tmp_path):
@@ -108,7 +108,7 @@ def test_a_source_without_root_is_rejected(restore, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "content", [b"", b" \r\n", b"a\nb\n", "pw".encode("utf-16"), b"p\0w\0", b"x" * 5000]
+    "content", [b"", b" \r\n", b"a\nb\n", "pw".encode("utf-16"), b"p\0w\0", b"x" * 73, b"x" * 5000]
 )
 def test_an_unusable_password_changes_nothing(restore, tmp_path, content):
     ran = restore("a", content)
