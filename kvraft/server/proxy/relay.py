@@ -65,11 +65,13 @@ class Relay(asyncio.Protocol):
     async def _connect(self) -> None:
         for endpoint in self._context.director.available():
             self._endpoint = endpoint
+            end = _MemberEnd(self)
             try:
-                self._member, _ = await self._context.upstream.connect(
-                    endpoint, lambda: _MemberEnd(self)
-                )
+                self._member, _ = await self._context.upstream.connect(endpoint, end.factory)
             except OSError as error:
+                # The connection may have failed only its cluster check, and is closing now.
+                end.is_abandoned = True
+                self._stop_probing()
                 self._mark_failed(error)
                 continue
             data, self._input = self._preface + self._input[len(PREFACE) :], b""
@@ -170,6 +172,10 @@ class _MemberEnd(asyncio.Protocol):
 
     def __init__(self, relay: Relay) -> None:
         self._relay = relay
+        self.is_abandoned = False
+
+    def factory(self) -> _MemberEnd:
+        return self
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._relay.member_connected()
@@ -178,7 +184,8 @@ class _MemberEnd(asyncio.Protocol):
         self._relay.member_sent(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._relay.member_lost()
+        if not self.is_abandoned:
+            self._relay.member_lost()
 
     def pause_writing(self) -> None:
         self._relay.set_reading(False)

@@ -3,7 +3,10 @@
 import asyncio
 import ssl
 import time
+from contextlib import asynccontextmanager
 from itertools import cycle, permutations
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import trustme
@@ -11,8 +14,10 @@ import trustme
 from jepsen_like.cluster.members import free_ports
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
+from kvraft.lib.http import pool
 from kvraft.lib.net.tls import TlsError
 from kvraft.server.bootstrap import proxy_state
+from kvraft.server.http.http2_frames import PREFACE, RELAYED_PREFACE
 from kvraft.server.proxy import main
 from kvraft.server.proxy.main import ProxyServer
 from tests.server.proxy.fakes import FakeMember, never_respond, no_fatal, proxying, settings
@@ -106,6 +111,67 @@ async def test_a_new_connection_reaches_only_the_proxys_own_cluster(tmp_path, is
             assert response.status == 200
             assert sum(len(one.seen) for one in members.values()) == 1
             assert is_restored or not first.seen
+
+
+@asynccontextmanager
+async def cluster_of_three(*flags):
+    """Yield a way to connect to a proxy, and its members in the order in which it tries them."""
+    async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
+        members = {one.url: one for one in (a, b, c)}
+        for one in members.values():
+            one.lister, one.cluster_id = lists("1", a, b, c), "1"
+        with TemporaryDirectory() as data_dir:
+            async with proxying(Path(data_dir), a, b, c, flags=flags) as (proxy, connect):
+                await until(proxy._director.available)
+                # Only a dial or a check must move the proxy to another member.
+                await proxy._health.stop()
+                yield connect, [members[url] for url in proxy._director.available()]
+
+
+@pytest.mark.ci
+async def test_a_write_leaves_a_dead_machine_after_the_dial_timeout(monkeypatch):
+    async with cluster_of_three("--proxy-dial-timeout=200") as (connect, (dead, *others)):
+        dial, checks = pool.connect, []
+
+        async def drop_packets(address, *arguments):
+            if address.port == dead.port:
+                await asyncio.Future()
+            return await dial(address, *arguments)
+
+        async def record(seen, _writer):
+            checks.append(seen)
+
+        monkeypatch.setattr(pool, "connect", drop_packets)
+        dead.on_cluster_check = record
+        assert (await (await connect()).request("PUT", "/v2/keys/order")).status == 200
+        assert not checks, "on an idle connection, the check would wait for the response timeout"
+        assert sum(len(one.seen) for one in others) == 1
+
+
+@pytest.mark.ci
+async def test_a_cluster_check_may_take_longer_than_the_dial_timeout():
+    async with cluster_of_three("--proxy-dial-timeout=200") as (connect, members):
+        for one in members:
+            one.on_cluster_check = lambda *_: asyncio.sleep(0.4)
+        assert (await (await connect()).request("PUT", "/v2/keys/order")).status == 200
+
+
+async def test_a_grpc_connection_skips_another_cluster():
+    async with cluster_of_three("--enable-v3") as (connect, (foreign, own, _)):
+        foreign.cluster_id = "f"
+
+        async def greet(reader, writer):
+            if await reader.read(len(RELAYED_PREFACE)) == RELAYED_PREFACE:
+                writer.write(b"hello")
+            writer.close()
+
+        # The proxy's checks use the connections that are already open.
+        own._server.close()
+        async with await asyncio.start_server(greet, "127.0.0.1", own.port):
+            client = await connect()
+            client.writer.write(PREFACE)
+            assert await client.reader.read() == b"hello"
+        assert not foreign.seen
 
 
 async def test_a_proxy_forwards_no_cluster_check(member, tmp_path):
