@@ -2,8 +2,12 @@
 
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Function, OneTest, define, wraps
+from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.lib.http.pool import Pool
+from kvraft.server.feed.feeds import Feeds
+from kvraft.server.runtime.member import Member
+
+_DEFAULT_PORT: Final = "tests/server/observer/test_default_peer_port.py"
 
 
 @wraps(Pool, "connect")
@@ -15,6 +19,21 @@ async def _checks_before_the_dial(
     return await original(pool, endpoint, factory)
 
 
+@replaces(Member, "denies_observers")
+def _feeds_any_observer(member: Member) -> bool:
+    return False
+
+
+@replaces(Feeds, "_disconnect_if_denied")
+def _keeps_open_feeds(feeds: Feeds) -> None:
+    pass
+
+
+@replaces(Member, "denies_peers")
+def _accepts_any_peer(member: Member) -> bool:
+    return False
+
+
 MUTANTS: Final = (
     define(
         "cluster check before the dial", "A proxy waits for a dead machine's cluster ID.",
@@ -23,6 +42,29 @@ MUTANTS: Final = (
             "tests/server/proxy/test_main.py"
             "::test_a_write_leaves_a_dead_machine_after_the_dial_timeout",
             "assert not checks",
+        ),
+    ),
+    define(
+        "observer at a default port", "With auth, any local user can copy the keys as an observer.",
+        _feeds_any_observer,
+        OneTest(
+            f"{_DEFAULT_PORT}::test_a_new_observer_is_denied_with_the_reason",
+            "assert not has_secret", ("v2",),
+        ),
+    ),
+    define(
+        "feed outlasts auth", "A feed at the default peer port stays open when auth is enabled.",
+        _keeps_open_feeds,
+        OneTest(
+            f"{_DEFAULT_PORT}::test_an_open_feed_ends_with_auth_and_resumes_without_it",
+            "assert not has_secret",
+        ),
+    ),
+    define(
+        "stranger at a default port", "With auth, any local user can act as a sole member's peer.",
+        _accepts_any_peer,
+        OneTest(
+            f"{_DEFAULT_PORT}::test_a_member_that_has_lost_its_peers_accepts_no_stranger", "401"
         ),
     ),
 )  # fmt: skip

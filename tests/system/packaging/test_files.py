@@ -163,6 +163,7 @@ def test_env_file_of_the_debian_package_is_valid() -> None:
     for environ in (given, given | env_file()):
         config = accepted(environ)
         assert config.initial_cluster[config.name] == config.initial_advertise_peer_urls
+        assert config.has_default_peer_port == (environ is given)
 
 
 def test_discovery_unit_names_variables_that_exist() -> None:

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from jepsen_like.cluster.members import free_ports
+from kvraft.core.auth import model
 from kvraft.core.raft.entry import Entry, EntryKind, HardState
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.store.request import Op, Request, encode_request
@@ -695,3 +696,16 @@ def test_v3_beside_only_v2_auth_is_a_warning(flags, part):
     protect(service)
     enable_v2 = server_settings.parse(["--enable-v3", *flags], {}).enable_v2
     _only_finding(WARNING, list(check._check_auth(service.store, enable_v2)), part)
+
+
+@pytest.mark.parametrize("switch", [b"true", b"false"])
+def test_auth_at_a_default_peer_port_is_a_warning(place, switch):
+    def warnings(settings):
+        found = check.check_disk(settings, ProcessKind.MEMBER, os.geteuid())
+        return [text for text in _texts(WARNING, found) if "feeds no observer" in text]
+
+    place.create_member(Request(Op.PUT_RECORD, model.SWITCH, switch))
+    configured = place.settings()
+    default = configured._replace(given=configured.given - {"listen-peer-urls"})
+    assert len(warnings(default)) == (switch == b"true")
+    assert warnings(configured) == warnings(default._replace(max_observers=0)) == []
