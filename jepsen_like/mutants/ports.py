@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.lib.http.pool import Pool
+from kvraft.lib.net.trust import TrustedConnections
 from kvraft.server.feed.feeds import Feeds
 from kvraft.server.runtime.member import Member
 
@@ -32,6 +33,17 @@ def _keeps_open_feeds(feeds: Feeds) -> None:
 @replaces(Member, "denies_peers")
 def _accepts_any_peer(member: Member) -> bool:
     return False
+
+
+@replaces(TrustedConnections, "close_distrusted")
+async def _keeps_distrusted_connections(connections: TrustedConnections) -> int:
+    return 0
+
+
+@wraps(TrustedConnections, "add")
+def _admits_a_late_handshake(original: Function, *arguments: object) -> bool:
+    original(*arguments)
+    return True
 
 
 MUTANTS: Final = (
@@ -65,6 +77,22 @@ MUTANTS: Final = (
         _accepts_any_peer,
         OneTest(
             f"{_DEFAULT_PORT}::test_a_member_that_has_lost_its_peers_accepts_no_stranger", "401"
+        ),
+    ),
+    define(
+        "connection outlasts its CA", "A retired key keeps its open connections.",
+        _keeps_distrusted_connections,
+        OneTest(
+            "tests/lib/net/test_trust.py::test_dropping_a_ca_closes_only_its_connections",
+            "assert not await is_open", ("accepted",),
+        ),
+    ),
+    define(
+        "handshake outlasts its CA", "A retired key completes a handshake that it began earlier.",
+        _admits_a_late_handshake,
+        OneTest(
+            "tests/lib/net/test_trust.py::test_a_handshake_that_outlasts_its_ca_fails",
+            "reader.read",
         ),
     ),
 )  # fmt: skip

@@ -2,5 +2,6 @@
 
 `urls` and `addresses` parse URLs. `sockets` (asyncio) and `blocking` connect to the first address
 of a host that accepts, with `dns_cache` and `lookup` as their resolvers. `srv` looks up SRV
-records, `tls` makes TLS contexts, and `x509` creates certificates. Start at `sockets`.
+records, `tls` makes TLS contexts, `trust` closes the connections of a dropped CA, and `x509`
+creates certificates. Start at `sockets`.
 """

@@ -15,6 +15,7 @@ from kvraft.errors import drop_tracebacks
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
+from kvraft.lib.net.trust import DROPPED_CA, connections_of
 from kvraft.lib.system import forks, loops
 lazy from kvraft.lib.net.addresses import ServerAddress
 
@@ -54,6 +55,11 @@ async def connect[ProtocolT: asyncio.BaseProtocol](
     except OSError:
         DNS_CACHE.mark_stale(address.host)
         raise
+    connections = connections_of(context)
+    if connections is not None and not transport.is_closing():
+        if not connections.add(protocol, transport, transport.get_extra_info("ssl_object")):
+            transport.abort()
+            raise ConnectionAbortedError(DROPPED_CA)
     loops.deliver_bytes(transport)
     return transport, protocol
 

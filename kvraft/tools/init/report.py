@@ -53,9 +53,8 @@ def ca_step(cluster: Cluster, root: str, *, has_dropped: bool) -> Iterator[str]:
         yield f"step 1 of 3: the old and the new CA are trusted; {then} --use-new-ca"
     elif has_dropped:
         yield (
-            "step 3 of 3: no old CA is trusted; after a leak, copy the files and then run "
-            f"{root}/{PUSH} --restart for all members, proxies and observers, because a reload "
-            "keeps the connections of a retired key open"
+            f"step 3 of 3: no old CA is trusted; {root}/{PUSH} shuts the old keys out, and closes "
+            "their connections"
         )
 
 
