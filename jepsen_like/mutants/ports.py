@@ -5,6 +5,7 @@ from typing import Any, Final
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.trust import TrustedConnections
+from kvraft.server.bootstrap import config_file
 from kvraft.server.feed.feeds import Feeds
 from kvraft.server.runtime.member import Member
 
@@ -44,6 +45,11 @@ async def _keeps_distrusted_connections(connections: TrustedConnections) -> int:
 def _admits_a_late_handshake(original: Function, *arguments: object) -> bool:
     original(*arguments)
     return True
+
+
+@replaces(config_file, "_check_trusted_cas")
+def _ignores_a_replaced_ca(*arguments: object) -> None:
+    pass
 
 
 MUTANTS: Final = (
@@ -93,6 +99,14 @@ MUTANTS: Final = (
         OneTest(
             "tests/lib/net/test_trust.py::test_a_handshake_that_outlasts_its_ca_fails",
             "reader.read",
+        ),
+    ),
+    define(
+        "configuration file drops a CA", "A file without a CA replaces variables that have one.",
+        _ignores_a_replaced_ca,
+        OneTest(
+            "tests/server/bootstrap/test_etcd3_flags.py::test_config_file_must_not_drop_a_ca",
+            "assert isinstance", ("client", "trusted-ca-file"),
         ),
     ),
 )  # fmt: skip

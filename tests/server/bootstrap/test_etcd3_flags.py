@@ -10,7 +10,9 @@ import subprocess
 import sys
 import time
 from functools import partial
+from pathlib import Path
 from ssl import TLSVersion
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -107,6 +109,30 @@ def test_config_file_replaces_flags_and_variables(config, encoding, end):
     assert found.peer_tls[:5] == ("/c", "", True, "", "ECDHE-ECDSA-AES128-GCM-SHA256:AES256-SHA")
     assert found.client_tls[:3] == ("", "", False)
     settings.check_new_cluster(found)
+
+
+@pytest.mark.parametrize("name", ["trusted-ca-file", "ca-file", "client-cert-auth"])
+@pytest.mark.parametrize("side", ["client", "peer"])
+def test_config_file_must_not_drop_a_ca(side, name):
+    name = name if side == "client" else f"peer-{name}"
+    variable = f"ETCD_{name.upper().replace('-', '_')}"
+    other = "peer" if side == "client" else "client"
+    with TemporaryDirectory() as directory:
+        file = Path(directory, "etcd.yml")
+        flag = f"--config-file={file}"
+        for text in (
+            "name: a",
+            f"{side}-transport-security: {{cert-file: c, key-file: k}}",
+            f"{other}-transport-security: {{trusted-ca-file: ca}}",
+        ):
+            file.write_text(text)
+            assert isinstance(settings.parse([flag], {variable: "true"}), settings.Exit)
+            assert f"remove {variable}" in rejection(flag, "--check", environ={variable: "true"})
+            assert f"remove --{name}" in rejection(flag, f"--{name}=true")
+        parsed(flag, environ={variable: "false" if name.endswith("auth") else ""})
+        file.write_text(f"{side}-transport-security: {{cert-file: c, trusted-ca-file: ca}}")
+        found = parsed(flag, environ={variable: "true"})
+        assert getattr(found, f"{side}_tls")[2:4] == (True, "ca")
 
 
 @pytest.mark.parametrize(
