@@ -5,8 +5,9 @@ from typing import Any, Final
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.trust import TrustedConnections
-from kvraft.server.bootstrap import config_file
+from kvraft.server.bootstrap import config_file, proxy_state
 from kvraft.server.feed.feeds import Feeds
+from kvraft.server.observer.server import ObserverServer
 from kvraft.server.runtime.member import Member
 
 _DEFAULT_PORT: Final = "tests/server/observer/test_default_peer_port.py"
@@ -50,6 +51,18 @@ def _admits_a_late_handshake(original: Function, *arguments: object) -> bool:
 @replaces(config_file, "_check_trusted_cas")
 def _ignores_a_replaced_ca(*arguments: object) -> None:
     pass
+
+
+@wraps(proxy_state, "load")
+def _forgets_the_cluster_id(original: Function, *arguments: object) -> object:
+    saved = original(*arguments)
+    return saved and saved._replace(cluster_id="")
+
+
+@wraps(ObserverServer, "_is_foreign")
+async def _ignores_the_saved_id(original: Function, server: ObserverServer, cluster_id: str) -> Any:
+    server._has_earlier_id = False
+    return await original(server, cluster_id)
 
 
 MUTANTS: Final = (
@@ -107,6 +120,24 @@ MUTANTS: Final = (
         OneTest(
             "tests/server/bootstrap/test_etcd3_flags.py::test_config_file_must_not_drop_a_ca",
             "assert isinstance", ("client", "trusted-ca-file"),
+        ),
+    ),
+    define(
+        "proxy forgets its cluster", "A restarted proxy adopts any cluster that responds.",
+        _forgets_the_cluster_id,
+        OneTest(
+            "tests/server/proxy/test_main.py"
+            "::test_a_restarted_proxy_leaves_its_cluster_only_for_a_majority",
+            "available", (1,),
+        ),
+    ),
+    define(
+        "observer forgets its cluster", "A restarted observer copies any cluster that responds.",
+        _ignores_the_saved_id,
+        OneTest(
+            "tests/server/observer/test_foreign_cluster.py"
+            "::test_restarted_observer_ignores_another_cluster_during_an_outage",
+            "assert not observer.follower.cluster_id",
         ),
     ),
 )  # fmt: skip

@@ -2,12 +2,15 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import pytest_asyncio
 
 import kvraft
 from jepsen_like.cluster.members import free_ports
+from kvraft.server.bootstrap import proxy_state
 from kvraft.server.observer.server import ObserverServer
 from tests.server.proxy.fakes import no_fatal, settings
 from tests.support.loops import TIMEOUT_S, until
@@ -59,13 +62,17 @@ class Site:
         return foreign
 
     async def observe(self, *nodes, refresh_ms=100):
+        observer = await self.start_observer(*nodes, refresh_ms=refresh_ms)
+        await until(observer.state.is_healthy)
+        return observer
+
+    async def start_observer(self, *nodes, refresh_ms=100):
         config = settings(
             self.directory, "--proxy=observe", f"--proxy-refresh-interval={refresh_ms}"
         )
         observer = SortedObserver(config, [node.peer_url for node in nodes], no_fatal)
         await observer.start()
         self.running.push_async_callback(observer.stop)
-        await until(observer.state.is_healthy)
         return observer
 
 
@@ -103,6 +110,39 @@ async def test_empty_observer_follows_a_restored_member_beside_a_leftover_one(si
     observer = await site.observe(a, b, c)
     assert observer.follower.cluster_id == restored.running_member.member.cluster_id
     await forwards_to(observer, restored)
+    await until(lambda: proxy_state.load(str(site.directory)) == ((a.peer_url,), id_of(restored)))
+
+
+def id_of(node):
+    return node.running_member.member.cluster_id_hex.decode()
+
+
+async def test_restarted_observer_ignores_another_cluster_during_an_outage():
+    async with AsyncExitStack() as running:
+        site = Site(Path(running.enter_context(TemporaryDirectory())), running)
+        a, b, c = await site.cluster()
+        own = ((a.peer_url, b.peer_url, c.peer_url), id_of(a))
+        first = await site.observe(a, b, c)
+        await until(first._known_members)
+        await first._refresh(first._upstream)
+        await first.stop()
+        await b.kill()
+        await c.kill()
+        await site.take_addresses(a)
+        observer = await site.start_observer(a, b, c)
+        await until(lambda: observer.follower._last_warning or observer.ready())
+        assert not observer.follower.cluster_id
+        assert proxy_state.load(str(site.directory)) == own
+
+
+async def test_restarted_observer_follows_a_restore_of_most_members(site):
+    nodes = await site.cluster()
+    proxy_state.prepare(str(site.directory))
+    urls = (nodes[0].peer_url, nodes[1].peer_url, *free_urls(1))
+    proxy_state.save(str(site.directory), proxy_state.SavedCluster(urls, "1"))
+    observer = await site.observe(*nodes[:2])
+    await forwards_to(observer, *nodes)
+    await until(lambda: proxy_state.load(str(site.directory)).cluster_id == id_of(nodes[0]))
 
 
 async def test_healthy_observer_skips_an_endpoint_while_another_cluster_has_it(site):

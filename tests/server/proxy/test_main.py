@@ -30,7 +30,8 @@ FAST = ("--proxy-refresh-interval", "100")
 
 
 def saved(data_dir):
-    return proxy_state.load(str(data_dir))
+    cluster = proxy_state.load(str(data_dir))
+    return cluster and cluster.peer_urls
 
 
 async def test_members_are_found_through_the_first_peer_that_responds(member, tmp_path, lines):
@@ -95,6 +96,23 @@ async def test_an_outage_does_not_move_the_proxy_to_another_cluster(tmp_path):
             assert {*saved(tmp_path)} == {a.url, b.url, c.url}
             assert (await (await connect()).request("PUT", "/v2/keys/order")).status == 200
             assert not a.seen
+
+
+@pytest.mark.parametrize("taken", [1, 2])
+async def test_a_restarted_proxy_leaves_its_cluster_only_for_a_majority(taken):
+    async with FakeMember() as a, FakeMember() as b, FakeMember() as c:
+        with TemporaryDirectory() as data_dir:
+            a.lister = b.lister = c.lister = lists("1", a, b, c)
+            async with proxying(Path(data_dir), a, b, c):
+                await until(lambda: saved(data_dir))
+            a.lister = b.lister = c.lister = responds(503, {})
+            others = (a, b)[:taken]
+            for one in others:
+                one.lister = lists("f", *others)
+            async with proxying(Path(data_dir), a, b, c) as (proxy, _):
+                await proxy._refresh(proxy._upstream)
+                assert len(proxy._director.available()) == (0 if taken == 1 else 2)
+                assert proxy_state.load(data_dir).cluster_id == ("1" if taken == 1 else "f")
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -102,7 +102,7 @@ def test_restarted_proxy_finds_the_members_in_its_cluster_file(
     proxy = start_proxy(initial(cluster))
     peers = sorted(member.peer_url for member in cluster.members)
     file = proxy.data_dir / "proxy" / "cluster"
-    assert json.loads(file.read_text()) == {"PeerURLs": peers}
+    assert json.loads(file.read_text())["PeerURLs"] == peers
     assert not (proxy.data_dir / "member").exists()
     assert proxy.terminate() == -signal.SIGTERM
 
