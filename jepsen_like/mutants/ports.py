@@ -5,7 +5,7 @@ from typing import Any, Final
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.trust import TrustedConnections
-from kvraft.server.bootstrap import config_file, proxy_state
+from kvraft.server.bootstrap import admission, config_file, proxy_state
 from kvraft.server.feed.feeds import Feeds
 from kvraft.server.observer.server import ObserverServer
 from kvraft.server.runtime.member import Member
@@ -63,6 +63,11 @@ def _forgets_the_cluster_id(original: Function, *arguments: object) -> object:
 async def _ignores_the_saved_id(original: Function, server: ObserverServer, cluster_id: str) -> Any:
     server._has_earlier_id = False
     return await original(server, cluster_id)
+
+
+@replaces(admission, "_endpoints_of_cluster")
+async def _joins_any_cluster(urls: list[str], identities: object) -> list[str]:
+    return urls
 
 
 MUTANTS: Final = (
@@ -138,6 +143,15 @@ MUTANTS: Final = (
             "tests/server/observer/test_foreign_cluster.py"
             "::test_restarted_observer_ignores_another_cluster_during_an_outage",
             "assert not observer.follower.cluster_id",
+        ),
+    ),
+    define(
+        "join any listed cluster", "A member joins although its URLs belong to two clusters.",
+        _joins_any_cluster,
+        OneTest(
+            "tests/server/bootstrap/test_admission.py"
+            "::test_join_waits_while_its_urls_belong_to_different_clusters",
+            "changes",
         ),
     ),
 )  # fmt: skip

@@ -75,6 +75,11 @@ def has_lost_store(client: Client) -> bool:
     return client._outage.is_logged
 
 
+def restrict_endpoints(client: Client, endpoints: Sequence[str]) -> None:
+    """Make the client use only these of its endpoints, with the same credentials."""
+    client._endpoints.replace(endpoints)
+
+
 def _split_credentials(endpoint: str) -> tuple[str, tuple[str, str]]:
     """Split an endpoint into its URL without credentials, and (name, password), possibly empty."""
     scheme, mark, rest = endpoint.rpartition("://")

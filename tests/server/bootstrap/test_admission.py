@@ -36,6 +36,7 @@ class FakeCluster(Scripted):
         self.members = []
         self.intercept = lambda method: None
         self.has_leader = True
+        self.cluster_id = "c1"  # as the client port reports it
         self.reserved_by = None  # the value of the key that reserves the name
         self.responses_to_drop = 0  # the number of changes to apply without responding
         self.documents = {
@@ -58,9 +59,8 @@ class FakeCluster(Scripted):
         if seen.target in self.documents:
             return http_response(200, self.documents[seen.target])
         if str(seen) == "GET /v2/members":
-            return http_response(
-                200, {"members": [{**one, "id": f"{one['id']:x}"} for one in self.members]}
-            )
+            listed = [{**one, "id": f"{one['id']:x}"} for one in self.members]
+            return http_response(200, {"members": listed}, X_Etcd_Cluster_Id=self.cluster_id)
         if seen.method == "GET":
             return http_response(404)
         if seen.target.startswith("/v2/keys/"):
@@ -247,6 +247,30 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
         (tmp_path / "password").write_text("secret\r\n", "utf-8-sig")
         for url in (cluster.url, f"http://root@{cluster.host}"):
             assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
+
+
+async def test_join_waits_while_its_urls_belong_to_different_clusters():
+    async with FakeCluster() as own, FakeCluster() as foreign:
+        foreign.cluster_id = "f"
+        settings = _settings(f"http://root:secret@{own.host}", foreign.url)
+        reason = await admission.try_admit(settings, no_context)
+        assert own.changes() == foreign.changes() == []
+        assert f"{foreign.url} to f" in reason
+        assert f"{own.url} to c1" in reason
+        assert await admission.check_admission(settings, no_context) == reason
+        assert not [seen for seen in foreign.seen if "authorization" in seen.headers]
+        foreign.cut()
+        await admission.admit(settings, no_context)
+        assert own.changes() == ["POST"]
+
+
+@pytest.mark.ci
+async def test_join_uses_no_url_that_has_not_reported_its_cluster():
+    async with FakeCluster() as own, FakeCluster() as frozen:
+        frozen.act = sends(b"")
+        await _admit(closed_url(), f"http://root:secret@{frozen.host}", own.url)
+        assert len(frozen.seen) == 1
+        assert own.seen[-1].headers["authorization"] == basic_authorization("root", "secret")
 
 
 async def test_join_skips_the_members_own_client_url():
