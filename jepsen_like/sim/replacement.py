@@ -6,22 +6,26 @@ healthy with the current history.
 
 A replacement is a new bootstrap with the same flags, `--force-new-cluster` on an old state of a
 member, or the restore of a backup. The new log is shorter than the old one, as long, or longer, and
-may be compacted. A member of the old history may stay up, without a quorum. After a restore with
-the defaults, the watches of the old history must fail.
+may be compacted. A member of the old history may stay up, without a quorum.
+
+Clients hold locks and watches meanwhile. After a forced new cluster or a restore with the defaults,
+the next fencing tokens must be higher, and no watch may continue: it would miss the lost writes.
 """
 
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
-from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim.disk import Disk, DiskFiles
 from jepsen_like.sim.excuses import Skip
 from jepsen_like.sim.ledger import Ledger
+from jepsen_like.sim.observer import Observer
 from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
 from jepsen_like.sim.state_comparison import LogHistory, MarkAudit, claimed_ns
+from kvraft.core.mvcc.auth import ROOT
+from kvraft.core.mvcc.messages import Caller, Command, PutRequest
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage import Identity, Recovered, Storage
@@ -30,8 +34,12 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
+from kvraft.core.store.watch import Watcher
+from kvraft.lib import protobuf
+from kvraft.lib.limits import REVISION_BUMP
 from kvraft.server.bootstrap.force_new_cluster import forced_log
 from kvraft.server.bootstrap.initial_state import restore
+from kvraft.server.bootstrap.replay import latest_members
 from kvraft.server.bootstrap.replica_builder import NewCluster, initial_entries
 from kvraft.tools.admin import new_cluster
 lazy from jepsen_like.sim.cluster import Cluster
@@ -47,6 +55,21 @@ LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)
 
 type Replace = Callable[[list[Member]], list[Member]]
 """Writes new data directories for the stopped initial members; returns those to start."""
+
+
+class _Tokens(NamedTuple):
+    """The fencing tokens of a v2 lock and of a v3 lock. The revision is 0 without v3."""
+
+    v2_index: int
+    v3_revision: int
+
+
+class _OpenWatch(NamedTuple):
+    """A v2 watch at an observer, whose connection outlasts the members."""
+
+    observer: Observer
+    incarnation: int
+    watcher: Watcher
 
 
 class _UncheckedLedger(Ledger):
@@ -72,11 +95,16 @@ class Replacements:
         self._members = cluster.running()  # of the present history
         self._cluster_id = CLUSTER_ID
         self._writes = 0
-        self._watched: Store | None = None  # as clients last saw it before a default restore
+        # The present replacement sets this if the manual promises that clients notice it.
+        self._protects_clients = False
 
     def run(self) -> None:
         self._begin()
-        kinds = {"bootstrap": self._bootstrap, "force": self._force, "restore": self._restore}
+        kinds = {
+            "bootstrap": self._bootstrap,
+            "forced new cluster": self._force,
+            "restore": self._restore,
+        }
         for _ in range(self._cluster.config.replacements):
             kind = self._rng.choice(list(kinds))
             self._replace(kind, kinds[kind]())
@@ -109,7 +137,12 @@ class Replacements:
     def _replace(self, kind: str, replace: Replace) -> None:
         cluster, rng = self._cluster, self._rng
         self._write(rng.randint(6, 12))
+        tokens = self._take_locks()
         self._wait_for_observers("before a replacement")
+        watches = [
+            _OpenWatch(one, one.incarnation, one.replica.store.watch(b"/", True, True, 0))
+            for one in cluster.observers.values()
+        ]
         old_index = self._leader().replica.applied_index
         self._world.fault(f"history replaced: {kind}")
         members = set(cluster.members)
@@ -117,35 +150,60 @@ class Replacements:
         cluster.network.partition(away, members, into=True, out=True)
         leftover = self._stop_members()
         initial_members = [cluster.members[info.id] for info in cluster.initial_members]
+        self._protects_clients = False
         self._members = replace([member for member in initial_members if member is not leftover])
         self._begin_history()
         cluster.marks = MarkAudit()
         for member in self._members:
             member.start()
-        self._resume_watches()
+        if self._protects_clients:
+            self._check_clients(kind, tokens)
         missing = old_index + rng.choice(LENGTH_DIFFERENCES) - self._leader().replica.applied_index
         self._write(missing if missing <= MAX_WRITES else 0)  # the next log can be as long
         if rng.random() < 0.3:
             self._compact()
         cluster.network.heal_partition(away, members, into=True, out=True)
         self._wait_for_observers(f"after a replacement ({kind})")
+        for observer, incarnation, watcher in watches:
+            is_open = observer.incarnation == incarnation and not watcher.closed
+            if is_open and self._protects_clients:
+                raise Violation(f"a watch at {observer.name} stays open after a {kind}")
+            observer.replica.store.unwatch(watcher)
         if leftover is not None:
             leftover.kill()
         cluster.network.heal()
 
-    def _resume_watches(self) -> None:
-        """A watch from before a restore must fail, since it would miss what the restore undid."""
-        old, self._watched = self._watched, None
-        if old is None:
-            return
-        self._world.fault("watches resumed after a restore")
-        for store in (member.replica.store for member in self._members):
+    def _take_locks(self) -> _Tokens:
+        """Write a key in each API; a lock's fencing token is the index or revision of its write."""
+        self._write(1)
+        leader = self._leader()
+        if leader.replica.store.v3 is not None:
+            quota_bytes = self._cluster.config.v3_quota_bytes
+            command = Command(quota_bytes, put=PutRequest(b"lock"), caller=Caller(ROOT))
+            self._propose(leader, Request.v3(protobuf.encode(command)))
+        store = leader.replica.store
+        return _Tokens(store.index, 0 if store.v3 is None else store.v3.keyspace.revision)
+
+    def _check_clients(self, kind: str, old: _Tokens) -> None:
+        """The holders of the old locks resume their watches, and other clients take the locks."""
+        self._world.fault(f"locks and watches outlasted a {kind}")
+        stores = [member.replica.store for member in self._members]
+        problems: set[str] = set()
+        if any(store.v3 is None for store in stores):
+            # Data from before the activation of v3 has no revision to raise.
+            old = old._replace(v3_revision=0)
+        for store in stores:
             with suppress(StoreError):
-                store.unwatch(store.watch(b"/", True, True, old.index + 1))
-                raise Violation(f"a v2 watch resumes after a restore, at index {old.index + 1}")
-            if old.v3 is not None and store.v3 is not None:
-                if store.v3.keyspace.compacted <= old.v3.keyspace.revision + 1:
-                    raise Violation("a v3 watch resumes after a restore")
+                store.unwatch(store.watch(b"/", True, True, old.v2_index + 1))
+                problems.add(f"a v2 watch resumes after a {kind}")
+            if old.v3_revision and store.v3 is not None:
+                if store.v3.keyspace.compacted <= old.v3_revision + 1:
+                    problems.add(f"a v3 watch resumes after a {kind}")
+        for api, before, after in zip(("v2", "v3"), old, self._take_locks(), strict=True):
+            if 0 < after <= before:
+                problems.add(f"a {api} fencing token goes from {before} to {after}")
+        if problems:
+            raise Violation("; ".join(sorted(problems)))
 
     def _stop_members(self) -> Member | None:
         """Kill the members. Returns the one that is only cut off from the others, if any."""
@@ -220,9 +278,12 @@ class Replacements:
             member.disk = old_disk
             storage, recovered = Storage.open(DiskFiles(old_disk), DATA_DIR)
             with closing(storage):
-                forced = forced_log(
-                    recovered, restore(storage, recovered), (f"http://{member.name}:2380",)
-                )
+                store = restore(storage, recovered)
+                # The old disk of a sole member is an older copy, which no code can recognize.
+                known = [info.id for info in latest_members(recovered, store)]
+                self._protects_clients = known != [member.number]
+                # The member's start raises the index, because it has a state machine.
+                forced = forced_log(recovered, store, (f"http://{member.name}:2380",))
                 storage.save(forced.hard_state, forced.entries[len(recovered.entries) :], True)
             return [member]
 
@@ -237,13 +298,10 @@ class Replacements:
         # Without the default, observers must notice a history whose indices they have seen.
         is_default = self._rng.random() < 0.5
         if is_default:
-            backup = new_cluster.bump_revision(backup, new_cluster.REVISION_BUMP)
+            backup = new_cluster.bump_revision(backup, REVISION_BUMP)
 
         def replace(initial_members: list[Member]) -> list[Member]:
-            if is_default:
-                self._watched = max(
-                    (one.replica.store for one in self._members), key=attrgetter("index")
-                )
+            self._protects_clients = is_default
             self._cluster_id += 1
             for member in initial_members:
                 restored = NewCluster(Identity(member.number, self._cluster_id), infos)
@@ -278,12 +336,14 @@ class Replacements:
         for _ in range(count):
             self._writes += 1
             request = Request(Op.SET, b"/history/%d" % (self._writes % 8), b"%d" % self._writes)
-            leader = self._leader()
-            outcomes: list[object] = []
-            leader.deliver(
-                leader.incarnation, partial(leader.replica.propose, request, outcomes.append)
-            )
-            self._wait(partial(bool, outcomes), "a write got no outcome")
+            self._propose(self._leader(), request)
+
+    def _propose(self, leader: Member, request: Request) -> None:
+        outcomes: list[object] = []
+        leader.deliver(
+            leader.incarnation, partial(leader.replica.propose, request, outcomes.append)
+        )
+        self._wait(partial(bool, outcomes), "a write got no outcome")
 
     def _wait_for_observers(self, when: str) -> None:
         since_ns, observers = self._world.now_ns, self._cluster.observers.values()

@@ -42,6 +42,7 @@ from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
     cluster_mismatch_warning,
     delete_bootstrap_files,
+    finish_forcing,
     load_data,
     open_member,
     reconcile,
@@ -253,6 +254,10 @@ class NodeStarter:
             # Otherwise the factory could reset the files of another node that uses the directory.
             if had_data:
                 config = config._replace(machine=make_machine())
+            recovered = finish_forcing(
+                opened.storage, opened.recovered, opened.store, config.machine
+            )
+            opened = opened._replace(recovered=recovered)
             running = RunningMember(
                 config,
                 opened,

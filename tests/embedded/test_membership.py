@@ -9,8 +9,10 @@ import kvraft
 from jepsen_like.cluster.members import call, free_ports, wait_until
 from kvraft import Cluster, Node
 from kvraft.embedded.errors import NodeRemoved, NodeStopped, StartFailed
+from kvraft.lib.limits import REVISION_BUMP
 from kvraft.server.bootstrap import admission, initial_state, limits, replica_builder
 from kvraft.server.running_member import RunningMember
+from kvraft.tools.admin.force_command import force_new_cluster
 from tests.core.replica.machines import Adder
 from tests.server.transport.authority import Authority, mutual_tls
 from tests.support.loops import TIMEOUT_S, until
@@ -198,16 +200,22 @@ async def test_node_that_cannot_create_its_log_is_removed_again(tmp_path, monkey
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_force_new_cluster_recovers_the_state_machine_of_the_survivor(tmp_path):
+@pytest.mark.parametrize("by_command", [False, True])
+async def test_force_new_cluster_recovers_the_state_machine_of_the_survivor(tmp_path, by_command):
     options = {"data_dir": tmp_path, "state_machine": Adder}
     async with founder(**options) as first:
         joining = {"name": "b", "join": first.client_url, "state_machine": Adder}
         async with Node(peer_url=ANY, **joining, **TIMING) as second:
             await wait_for_vote(second)
             await first.submit(b"42")
-    async with founder(peer_url=first.peer_url, force_new_cluster=True, **options) as survivor:
-        assert await survivor.submit(b"0") == 42
-        assert await names(survivor) == ["a"]
+    if by_command:
+        assert await asyncio.to_thread(force_new_cluster, [f"--data-dir={tmp_path}"]) == 0
+    options |= {"peer_url": first.peer_url, "force_new_cluster": not by_command}
+    for _ in range(2):
+        async with founder(**options) as survivor:
+            assert await survivor.submit(b"0") == 42
+            assert await names(survivor) == ["a"]
+            assert survivor.etcd_index // REVISION_BUMP == 1
 
 
 @virtual

@@ -35,10 +35,10 @@ def fill(member: Member) -> None:
     call(member, "maintenance/alarm", action="ACTIVATE", memberID=7, alarm="NOSPACE")
 
 
-def contents(member: Member, token: str = "") -> list[Any]:
+def contents(member: Member, token: str = "", old_revision: int = 38) -> list[Any]:
     get = partial(call, member, token=token)
     found = [
-        *(get("kv/range", revision=revision, **ALL_KEYS) for revision in (0, 38)),
+        *(get("kv/range", revision=revision, **ALL_KEYS) for revision in (0, old_revision)),
         *(get("lease/timetolive", ID=lease, keys=True) for lease in (1, -2, 3)),
         get("maintenance/hash"),
         get("maintenance/alarm"),

@@ -27,6 +27,7 @@ from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.bootstrap import replica_builder
 lazy from kvraft.core.replica.outcomes import MemberInfo
 lazy from kvraft.core.storage import Recovered
+lazy from kvraft.core.store.machine import Machine
 
 _ELECTION_TICKS: Final = 10  # arbitrary: replay never ticks
 _CONFIG: Final = ReplicaSettings(
@@ -77,7 +78,7 @@ def replay(
     store: Store,
     commit: int,
     log_reader: LogReader | None = None,
-    machine: NoMachine | None = None,
+    machine: Machine | None = None,
 ) -> Replica:
     """Apply the log to the store of its snapshot, up to an index that the log reaches.
 

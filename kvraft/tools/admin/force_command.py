@@ -1,15 +1,16 @@
-"""The command `kvraft force-new-cluster`, which changes a stopped member's log once, and exits."""
+"""The command `kvraft force-new-cluster`, which changes a stopped member's data once, and exits."""
 
 import asyncio
 import os
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import Paths
+from kvraft.core.store.machine import MachineMissing
 from kvraft.lib.quoting import one_line
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import last_index, latest_members
@@ -17,13 +18,16 @@ from kvraft.tools.admin import member_files
 from kvraft.tools.admin.cli import fail, new_parser, print_error, print_line, run_reporting_errors
 lazy from kvraft.core.store.store import Store
 lazy from kvraft.server.bootstrap import force_new_cluster as forcing
-lazy from kvraft.server.bootstrap.initial_state import load_data
+lazy from kvraft.server.bootstrap.initial_state import finish_forcing, load_data
 lazy from kvraft.server.runtime.backup import open_directory
 lazy from kvraft.server.transport.tls import Tls
 
 _HELP: Final = """\
 Make a stopped member the only member of its cluster, after the quorum is permanently lost. Keys and
 IDs are kept. Make sure that the other members cannot return, then start this one as usual.
+
+Like a restore, it raises the v2 index and the v3 revision. So fencing tokens keep growing, and old
+watches fail instead of missing changes.
 
     kvraft force-new-cluster --data-dir /var/lib/kvraft
     kvraft force-new-cluster --data-dir /var/lib/kvraft --env-file /etc/kvraft/kvraft.env
@@ -93,11 +97,14 @@ def _force(settings: server_settings.ServerSettings) -> int:
             )
         except forcing.ClusterNotLost as error:
             return fail(f"cannot force a new cluster: {error}")
+        own_urls = latest_members(forced, store)[0].peer_urls
+        # Only its application can apply the log of a state machine, so the next start does that.
+        with suppress(MachineMissing):
+            finish_forcing(storage, forced, store)
     for info in others:
         described = one_line(f"{info.name} {','.join(info.peer_urls)}")
         print_line(f"removed member {format_id(info.id)} {described}")
     member, cluster = (format_id(number) for number in recovered.identity)
-    own_urls = latest_members(forced, store)[0].peer_urls
     print_line(f"member {member} ({','.join(own_urls)}) is the only member of cluster {cluster}")
     del store  # the next line loads another copy
     print_line(_describe_auth(open_directory(files, paths.data, paths.wal).replica.store))

@@ -10,8 +10,12 @@ import pytest
 import pytest_asyncio
 
 from kvraft.client.errors import DidNotHappen, EtcdError, KeyNotFound, OutcomeUnknown, Unauthorized
+from kvraft.client.model import Resync
 from kvraft.core.store.request import Op
 from kvraft.core.store.request import Request as StoreRequest
+from kvraft.core.store.snapshot import StoreState
+from kvraft.core.store.store import Store
+from kvraft.lib.limits import REVISION_BUMP
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings, SourceLostData
 from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
@@ -398,6 +402,27 @@ async def test_check_stops_at_a_source_whose_index_went_back(pair):
         root.index += 1000
         with pytest.raises(SourceLostData, match="its index went back"):
             await pair.mirror.check()
+
+
+@pytest.mark.parametrize("noticed_by", ["watch", "check"])
+async def test_target_keeps_the_keys_that_a_recovery_has_lost(noticed_by):
+    async with Server() as source, Server() as target:
+        pair = Pair(source, target)
+        await source.set("/lost", "1")
+        async with pair.live():
+            # The survivor has missed the key, so the index rises by less than the bump.
+            old = source.running_member.replica.store
+            state = StoreState()
+            state.records, state.index = old.records(), old.index - 1
+            forced = source.running_member.replica.store = Store(state)
+            forced.raise_index(REVISION_BUMP)
+            with pytest.raises(SourceLostData, match="has raised its index"):  # noqa: PT012
+                if noticed_by == "watch":
+                    (root,) = pair.mirror._roots
+                    pair.mirror._resync(root, Resync(None, forced.index, "cleared"), pair.clock())
+                else:
+                    await pair.mirror.check()
+        assert (await target.get("/lost")).value == "1"
 
 
 async def test_deletion_that_overtakes_a_read_is_not_data_loss(pair):

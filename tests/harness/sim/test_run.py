@@ -49,6 +49,13 @@ def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
     assert all(result.faults[event] > 0 for event in events)
 
 
+def test_locks_and_watches_outlast_a_forced_new_cluster() -> None:
+    config = SimConfig(clients=1, v3_clients=1, observers=2, safety_ms=500, replacements=2)
+    event = "locks and watches outlasted a forced new cluster"
+    _, result = run_that_reaches(lambda _, result: event in result.faults, config)
+    assert result.faults[event] > 0
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_simulation_passes_with_observers_of_observers(seed: int) -> None:
     run = Run(seed, OBSERVED)

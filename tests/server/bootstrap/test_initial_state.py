@@ -20,6 +20,7 @@ from kvraft.core.replica.membership import ChangeContext, encode_context
 from kvraft.core.storage import Identity, PosixFiles, Storage
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
+from kvraft.lib.limits import REVISION_BUMP
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap.initial_state import load_data, open_member
 from kvraft.server.bootstrap.replay import last_index, latest_members
@@ -302,8 +303,10 @@ async def test_empty_wal_directory_does_not_hide_the_log_but_a_copy_starts(tmp_p
 async def test_force_flag_removes_members_again_only_after_a_start_without_it(tmp_path, caplog):
     async def members_after_start(*flags):
         opened = await _open(_settings(tmp_path, *flags))
+        indices.append(opened.store.index)
         return len(latest_members(opened.recovered, opened.store))
 
+    indices = []
     await _open(_settings(tmp_path))
     assert [await members_after_start("--force-new-cluster") for _ in range(2)] == [1, 1]
     assert "ignoring --force-new-cluster" not in caplog.text
@@ -317,6 +320,7 @@ async def test_force_flag_removes_members_again_only_after_a_start_without_it(tm
     assert "ignoring --force-new-cluster" in caplog.text
     assert await members_after_start() == 2
     assert await members_after_start("--force-new-cluster") == 1
+    assert max(indices[:-1]) < REVISION_BUMP < indices[-1]
 
 
 @pytest.mark.parametrize(("retention", "warns"), [("24", True), ("24h", False), ("0", False)])

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Member, wait_until
+from kvraft.lib.limits import REVISION_BUMP
 from tests.system.integration.conftest import NewCluster, StartCluster
 from tests.system.integration.support import (
     add_member,
@@ -103,7 +104,9 @@ def test_surviving_member_forces_a_new_cluster_and_grows_again(
     text = log_of(last)
     assert "forcing restart of member" in text
     assert f"in cluster {cluster_id} at commit index" in text
-    put(last, "new", "life")
+    seen = max(acknowledged.values())
+    assert put(last, "new", "life") > seen + REVISION_BUMP
+    assert last.call("GET", f"/v2/keys/new?wait=true&waitIndex={seen + 1}").body["errorCode"] == 401
     last.terminate()
     start(last)
     assert "/new" in tree(last)
@@ -238,5 +241,5 @@ def test_kvraftctl_backup_of_one_member_starts_a_new_cluster(
         assert values == {f"/k{number}": str(number) for number in range(50)}
         (own,) = members_of(one)
         assert own["id"] not in old_ids
-        put(one, "k0", "0")
+        assert put(one, "k0", "0") // REVISION_BUMP == 1
         one.terminate()

@@ -10,11 +10,12 @@ import pytest
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.request import Op
+from kvraft.lib.limits import REVISION_BUMP
 from kvraft.server.bootstrap.force_new_cluster import is_leftover
 from kvraft.server.bootstrap.initial_state import load_data
 from kvraft.tools.admin import member_files
 from tests.server import directories
-from tests.support.admin import THREE, URLS
+from tests.support.admin import THREE, URLS, row
 from tests.support.sockets import closed_url
 from tests.tools.admin.recorded import RecordedCluster
 
@@ -297,7 +298,22 @@ def test_force_new_cluster_removes_the_other_members_once(restore, run, member, 
         assert f"({URLS['b']}) is the only member" in result.out
         assert "v2 auth is disabled; if the cluster had auth, run" in result.out
         assert (r" a\x1bc " in result.out) is bool(removed)
-    assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
+    verified = run("verify", member[0], "--wal-dir", member[1])
+    assert (verified.code, row(verified.out, "keys")) == (0, "1")
+    # The restore has raised the index once, and only the first command has raised it again.
+    assert int(row(verified.out, "etcd index")) // REVISION_BUMP == 2
+
+
+@pytest.mark.usefixtures("others_stopped")
+def test_changes_before_a_forced_new_cluster_can_still_be_listed_and_saved(run, tmp_path):
+    data, saved = tmp_path / "data", tmp_path / "saved"
+    before = directories.make(data, member_count=3, keys=3, commit=9)
+    assert run("force-new-cluster", "--data-dir", data).code == 0
+    listed = run("log", data)
+    assert (listed.code, "/dir/2" in listed.out) == (0, True)
+    last = before.entries[-1].index
+    assert run("backup", "--data-dir", data, "--before", last, "--out", saved).code == 0
+    assert [row(run("verify", path).out, "keys") for path in (saved, data)] == ["3", "4"]
 
 
 @pytest.mark.usefixtures("others_stopped")
