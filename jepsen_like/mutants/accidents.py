@@ -55,6 +55,11 @@ def _restore_keeps_the_index(verified: VerifiedBackup, amount: int) -> VerifiedB
     return verified
 
 
+@wraps(new_cluster, "check_bump")
+def _compares_only_v2(original: Function, replaced: Any, source: Any, amount: int) -> None:
+    original(replaced, source._replace(v3_revision=0), amount)
+
+
 @replaces(Readiness, "rejects_caller")
 def _founder_accepts_any_caller(readiness: Readiness) -> bool:
     return False
@@ -79,6 +84,16 @@ MUTANTS: Final = (
     define(
         "restore keeps the index", "A restore takes the index back, so watches miss changes.",
         _restore_keeps_the_index, SimRuns(_RESTORE, "a v2 watch resumes after a restore"),
+    ),
+    define(
+        "second restore lowers the revision",
+        "A restore compares only the v2 index with that of the data that it replaces.",
+        _compares_only_v2,
+        OneTest(
+            "tests/tools/admin/test_new_cluster.py"
+            "::test_advice_covers_the_counter_that_is_further_ahead",
+            "Regex pattern did not match",
+        ),
     ),
     define(
         "forced cluster keeps the index",

@@ -7,13 +7,15 @@ from shutil import copytree, rmtree
 
 import pytest
 
+from kvraft.core.mvcc.messages import PutRequest
 from kvraft.core.storage import PosixFiles, Storage
-from kvraft.core.storage.datadir import next_start
+from kvraft.core.storage.datadir import Paths, next_start
 from kvraft.core.store.request import Op
 from kvraft.lib.limits import REVISION_BUMP
 from kvraft.server.bootstrap.force_new_cluster import is_leftover
 from kvraft.server.bootstrap.initial_state import load_data
 from kvraft.tools.admin import member_files
+from kvraft.tools.admin.new_cluster import stored_position
 from tests.server import directories
 from tests.support.admin import THREE, URLS, row
 from tests.support.sockets import closed_url
@@ -135,6 +137,42 @@ def test_replace_changes_nothing_if_it_must_refuse(restore, member, tmp_path):
     (tmp_path / "b").write_bytes((tmp_path / "b").read_bytes()[:-9])
     assert restore("--replace", "--initial-cluster-token", "new").code == 1
     assert [directories.contents(tmp_path / name) for name in ("data", "wal")] == before
+
+
+@pytest.mark.parametrize("api", ["v2", "v3"])
+@pytest.mark.parametrize("has_log", [True, False])
+def test_replace_refuses_to_take_the_index_back(run, tmp_path, api, has_log):
+    cluster, data = RecordedCluster(tmp_path / "source", enable_v3=True), tmp_path / "data"
+    cluster.tick(20)
+    for day in ("monday", "tuesday"):
+        if api == "v2":
+            cluster.v2(Op.SET, b"/key")
+        else:
+            cluster.v3(put=PutRequest(b"key"))
+        run("backup", "--data-dir", cluster.path, "--out", tmp_path / day)
+    cluster.close()
+
+    def restore(day, *words):
+        return run("restore", tmp_path / day, "--data-dir", data, "--replace", *words)
+
+    assert [restore(day).code for day in ("monday", "tuesday", "tuesday")] == [0, 0, 0]
+    if not has_log:
+        next(data.glob("member/wal/*.wal")).write_bytes(b"")
+    before = directories.contents(data)
+    refused = restore("monday")
+    assert refused.code == 1
+    assert f"the {'index' if api == 'v2' else 'v3 revision'} would go back" in refused.err
+    assert refused.err.endswith("--bump-revision 2000000000\n")
+    assert directories.contents(data) == before
+    assert restore("monday", "--bump-revision", 2 * REVISION_BUMP).code == 0
+    assert restore("tuesday").err.endswith("--bump-revision 3000000000\n")
+    assert restore("tuesday", "--bump-revision", REVISION_BUMP).code == 0
+
+
+def test_replace_counts_writes_that_are_not_recorded_as_committed(run, tmp_path):
+    directories.make(tmp_path / "data", member_count=3, keys=5, commit=8)
+    written = int(row(run("verify", tmp_path / "data").out, "etcd index")) + 5
+    assert stored_position(PosixFiles(), Paths.of(str(tmp_path / "data"), None)) == (written, 0)
 
 
 @contextmanager
