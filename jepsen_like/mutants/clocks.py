@@ -33,6 +33,13 @@ def _continues_from_own_estimate(time: LogTime) -> int:
     return time.now_ns()
 
 
+@wraps(LogTime, "_note_report")
+def _keeps_a_small_excess(original: Function, time: LogTime, reported_ns: int) -> None:
+    original(time, reported_ns)
+    if time._excess_ns <= log_time._SKEW_NS:
+        time._excess_ns = 0
+
+
 def _never_goes_back() -> list[Patch]:
     return [(limits, "LOG_TIME_AHEAD_TICKS", 1 << 60)]
 
@@ -101,6 +108,15 @@ MUTANTS: Final = (
         "new leader ahead of the last", "A new leader continues from its own estimate of log time.",
         _continues_from_own_estimate,
         _after("weeks of drift", "a failover", EARLY),
+    ),
+    define(
+        "new leader slightly ahead", "A new leader keeps an estimate that is up to 0.25 s ahead.",
+        _keeps_a_small_excess,
+        OneTest(
+            f"{LOG_TIME}"
+            "::test_followers_that_are_slightly_ahead_expire_no_key_early_after_an_election",
+            "now_ns",
+        ),
     ),
     define(
         "follower stays ahead", "A follower never goes back to the time of its leader.",
