@@ -132,7 +132,24 @@ def _failed_barrier_counts(staleness: Staleness, began_tick: int, _: object) -> 
     staleness._current_tick = began_tick
 
 
+@wraps(Staleness, "tick")
+def _sole_voter_waits(original: Function, staleness: Staleness) -> None:
+    if len(staleness._replica.members) > 1:
+        original(staleness)
+
+
 MUTANTS: Final = (
+    define(
+        "sole voter waits for its full disk",
+        "A single member whose disk is full keeps its writes waiting until they time out.",
+        _sole_voter_waits,
+        OneTest(
+            "tests/core/replica/test_staleness.py"
+            "::test_write_that_waits_for_full_disks_names_the_disk",
+            "is_prompt",
+            (1, True),
+        ),
+    ),
     define(
         "late first campaign",
         "A member that has started waits 12 election timeouts before it campaigns.",

@@ -90,6 +90,24 @@ def test_full_disk_fails_the_waiting_write_once_another_member_leads():
     assert cluster.value(2, b"/k") == b"v"
 
 
+@pytest.mark.parametrize(("size", "is_prompt"), [(1, True), (3, False)])
+def test_write_that_waits_for_full_disks_names_the_disk(size, is_prompt):
+    tracked = Tracked(size, max_behind_s=0)
+    cluster = tracked.cluster
+    cluster.slow.update(cluster.replicas)
+    write = cluster.put(1, b"/k")
+    cluster.settle()
+    tracked.after(1)
+    assert not write.outcomes, "a disk that is only slow fails no write"
+    for replica in cluster.replicas.values():
+        replica.disk_full = True
+    assert 1 not in tracked.after(1), "no other member can serve its clients"
+    assert bool(write.outcomes) is is_prompt
+    settings = cluster[1].settings
+    tracked.after(settings.request_timeout_ms // settings.tick_ms)
+    assert write.outcome == Unavailable(DISK_STALLED, definite=False)
+
+
 def test_clients_return_after_a_full_disk_only_once_the_member_has_caught_up():
     tracked = Tracked(max_behind_s=0)
     cluster = tracked.cluster
