@@ -14,16 +14,10 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.path import clean
 from kvraft.lib.clock import http_date
-from kvraft.server.api.errors import (
-    INVALID_FORM,
-    RAFT_INTERNAL,
-    STORE_ERRORS,
-    ErrorCode,
-    error_body,
-)
+from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
 from kvraft.server.api.keys import Keys, StartupQueue
 from kvraft.server.api.limits import VIEW_SLICE_NODES
-from kvraft.server.api.params import BadParameters, parse_params, read_content_type
+from kvraft.server.api.params import BadParameters, parse_params
 from kvraft.server.api.service import Service
 from kvraft.server.discovery.backend import BackendRequest, BackendResponse
 from kvraft.server.http.scheduling import LoopBudget
@@ -59,7 +53,7 @@ class MemberBackend:
         path = clean(request.key.encode("utf-8", "surrogateescape"))
         try:
             query = request.query.encode("utf-8", "surrogateescape")
-            params = parse_params(query, _form_body(request), method)
+            params = parse_params(query, request.body, method, _content_type(request))
         except BadParameters as bad:
             handler.on_error(bad.code, bad.cause, 0)
             return
@@ -70,16 +64,10 @@ class MemberBackend:
         }[request.method](path, params, handler)
 
 
-def _form_body(request: BackendRequest) -> bytes:
-    """Return the form in the body of a PUT, if any. Raises BadParameters."""
-    if request.method != "PUT":
-        return b""
+def _content_type(request: BackendRequest) -> bytes:
     for name, value in request.headers:
         if name.lower() == "content-type":
-            is_form, problem = read_content_type(value.encode("utf-8", "surrogateescape"))
-            if problem is not None:
-                raise BadParameters(INVALID_FORM, problem)
-            return request.body if is_form else b""
+            return value.encode("utf-8", "surrogateescape")
     return b""
 
 

@@ -60,7 +60,7 @@ def test_malformed_escape_at_the_end_of_a_long_value_is_rejected(wire, client, e
 def test_other_clients_are_served_while_a_long_form_is_parsed(wire, client):
     """A form may have one long value or many long, unknown names."""
     name = b"%61" * (PARSE_SLICE_BYTES // 8)
-    for form in (b"value=" + b"%41" * 3 * MEGABYTE, b"&".join([name] * 400)):
+    for form in (b"value=" + b"%41" * 3 * MEGABYTE, b"&".join([*[name] * 400, b"value="])):
         client.send(put(b"/v2/keys/a", form))
         other = wire.client()
         iterations = 0

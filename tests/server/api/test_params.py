@@ -80,7 +80,7 @@ def test_unknown_parameters_are_ignored_where_they_have_no_effect():
         (b"%76alue=x", b"x"),
         (b"value=%ff%00", b"\xff\x00"),
         (b"value=\xff", b"\xff"),
-        (b"Value=x", b""),
+        (b"Value=x&value=y", b"y"),
         (b"value=line\r\n", b"line\r\n"),
     ],
 )
@@ -136,7 +136,7 @@ def test_any_value_survives_encoding(value, other):
 @given(st.text(alphabet="ab=&%41+v", max_size=20))
 def test_pairs_are_split_like_parse_qsl(text):
     assume(not re.search("%(?![0-9A-Fa-f]{2})", text))
-    params = parse_params(b"", text.encode(), b"PUT")
+    params = parse_params(text.encode(), b"", b"PUT")
     pairs = dict(reversed(parse_qsl(text, keep_blank_values=True)))
     assert params.value == pairs.get("value", "").encode()
 

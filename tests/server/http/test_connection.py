@@ -393,7 +393,7 @@ def test_unfinished_bodies_share_one_buffer_limit(wire):
     wire.port.request_buffers.limit_bytes = 100_000
     head = request(b"PUT", KEY, None, FORM_TYPE[:-2], b"Content-Length: 90000")
     first, second = wire.client(), wire.client()
-    first.send(head + b"v" * 60_000)
+    first.send(head + b"value=".ljust(60_000, b"v"))
     second.send(head)
     second.send(b"v" * 60_000)
     assert second.take().startswith(b"HTTP/1.1 503 ")

@@ -1,0 +1,107 @@
+"""A write does what its request says, or is rejected and changes nothing."""
+
+import pytest
+
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.request import Op, Request
+from kvraft.server.api.params import FORM
+from kvraft.server.http.limits import PARSE_SLICE_BYTES
+from tests.server.api.wire import Wire
+from tests.support.raw_http import HOST, put
+
+JSON = b"application/json"
+TEXT = b"text/plain"
+MULTIPART = b"multipart/form-data; boundary=B"
+UNTYPED = b""
+PADDING = b"x" * (3 * PARSE_SLICE_BYTES)
+
+
+def multipart(name, value):
+    return b'--B\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n--B--\r\n' % (
+        name,
+        value,
+    )
+
+
+def outcome(method, query, body=b"", content_type=FORM, stored=b"ann"):
+    """Return the error code of a write to a key with this value, or 0, and the key's next value.
+
+    The parser, the header cache and chunked encoding must agree. The key's index is 4.
+    """
+    head = b"%b /v2/keys/k%b HTTP/1.1\r\n%b" % (method, query and b"?" + query, HOST)
+    head += content_type and b"Content-Type: %b\r\n" % content_type
+    plain = b"%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body)
+    pieces = [piece for piece in (body[:3], body[3:]) if piece] + [b""]
+    chunks = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
+    cached = put(b"", body).removeprefix(b"PUT ").removesuffix(body)
+    found = set()
+    for data, header_cache in (
+        (plain, {}),
+        (plain, {cached: len(body)}),
+        (head + b"Transfer-Encoding: chunked\r\n\r\n" + chunks, {}),
+    ):
+        wire = Wire()
+        wire.port.header_cache.update(header_cache)
+        store, client = wire.service.store, wire.client()
+        store.apply(Request(Op.SET, b"/k", stored))
+        client.send(data)
+        wire.loop.run()
+        code = client.response().document.get("errorCode", 0)
+        assert store.index == (4 if code else 5)
+        try:
+            found.add((code, getattr(store.get(b"/k"), "value", "a directory")))
+        except StoreError:
+            found.add((code, None))
+    (only,) = found
+    return only
+
+
+# --- bodies ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("body", "content_type"),
+    [
+        (b'{"value":"new"}', JSON),
+        (b'{"value":"new"}', UNTYPED),
+        (b'{"value":"new"}', FORM),
+        (b'{"url":"/?a=1&value=2"}', FORM),
+        (multipart(b"value", b"new"), MULTIPART),
+        (b"value=new", TEXT),
+        (b"new", FORM),
+        (b"bmV3cw==", UNTYPED),
+        (b"value=100%", UNTYPED),
+        pytest.param(PADDING, TEXT, id="long"),
+    ],
+)
+def test_a_body_without_a_readable_value_empties_no_key(body, content_type):
+    for query in (b"", b"ttl=60&prevExist=true", b"dir=false&refresh=false"):
+        assert outcome(b"PUT", query, body, content_type) == (210, b"ann")
+    assert outcome(b"POST", b"", body, content_type) == (210, b"ann")
+
+
+def test_a_form_needs_no_content_type():
+    assert outcome(b"PUT", b"", b"value=a+b", UNTYPED) == (0, b"a b")
+    assert outcome(b"PUT", b"", b"value=" + PADDING, UNTYPED) == (0, PADDING)
+    assert outcome(b"PUT", b"value=new", b"prevValue=bob", UNTYPED) == (101, b"ann")
+
+
+@pytest.mark.parametrize("content_type", [JSON, TEXT, UNTYPED])
+@pytest.mark.parametrize("body", [b"{}", b"null", b"value=a;b"])
+def test_a_stray_body_is_ignored_if_the_query_says_what_to_write(body, content_type):
+    assert outcome(b"PUT", b"value=new", body, content_type) == (0, b"new")
+    assert outcome(b"PUT", b"%76alue=", body, content_type) == (0, b"")
+    assert outcome(b"PUT", b"dir=true", body, content_type) == (0, "a directory")
+    assert outcome(b"PUT", b"refresh=true&ttl=60", body, content_type) == (0, b"ann")
+
+
+def test_a_write_without_a_value_stores_an_empty_one():
+    assert outcome(b"PUT", b"", b"", JSON) == (0, b"")
+    assert outcome(b"PUT", b"", b"ttl=60&other=1") == (0, b"")
+
+
+@pytest.mark.ci
+def test_a_body_that_is_too_large_to_be_read_is_not_ignored(wire):
+    body = b"x" * (wire.port.max_body_bytes + 1)
+    response = wire.request(b"PUT", b"/v2/keys/k?value=1", body, b"Content-Type: " + TEXT)
+    assert (response.status, response.document["cause"]) == (400, "http: POST too large")
