@@ -1,8 +1,9 @@
 """Mutants of the rules that keep a write from doing something else than its request says."""
 
+from collections.abc import Iterator
 from typing import Final
 
-from jepsen_like.mutants.mutant import Function, OneTest, define, wraps
+from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.server.api import params
 
 _WRITES: Final = "tests/server/api/test_keys_writes.py::"
@@ -15,6 +16,18 @@ def _other_bodies_ignored(
     return original(query, body if content_type == params.FORM else b"", method, content_type)
 
 
+@wraps(params, "read_params")
+def _body_of_a_delete_ignored(
+    original: Function, query: bytes, body: bytes, method: bytes, content_type: bytes
+) -> object:
+    return original(query, b"" if method == b"DELETE" else body, method, content_type)
+
+
+@replaces(params, "_reject_ignored_conditions")
+def _unread_condition_ignored(*_: object) -> Iterator[None]:
+    return iter(())
+
+
 MUTANTS: Final = (
     define(
         "JSON body ignored", "A PUT whose body is not a form stores an empty value.",
@@ -22,6 +35,19 @@ MUTANTS: Final = (
         OneTest(
             _WRITES + "test_a_body_without_a_readable_value_empties_no_key", "210",
             (b'{"value":"new"}', b"application/json"),
+        ),
+    ),
+    define(
+        "body of a DELETE ignored", "A DELETE with a condition in its form deletes any value.",
+        _body_of_a_delete_ignored,
+        OneTest(_WRITES + "test_a_delete_obeys_the_conditions_in_its_form", "101", (params.FORM,)),
+    ),
+    define(
+        "condition in JSON ignored", "A write with a condition in a JSON body is unconditional.",
+        _unread_condition_ignored,
+        OneTest(
+            _WRITES + "test_a_condition_that_cannot_be_read_is_rejected", "210",
+            (b'{"prevValue":"ann"}', b"application/json"),
         ),
     ),
 )  # fmt: skip

@@ -105,3 +105,49 @@ def test_a_body_that_is_too_large_to_be_read_is_not_ignored(wire):
     body = b"x" * (wire.port.max_body_bytes + 1)
     response = wire.request(b"PUT", b"/v2/keys/k?value=1", body, b"Content-Type: " + TEXT)
     assert (response.status, response.document["cause"]) == (400, "http: POST too large")
+
+
+# --- conditions --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("content_type", [FORM, UNTYPED, TEXT])
+def test_a_delete_obeys_the_conditions_in_its_form(content_type):
+    for query, body in (
+        (b"", b"prevValue=bob"),
+        (b"", b"prev%56alue=bob"),
+        (b"", b"prevIndex=3"),
+        (b"prevIndex=4", b"prevValue=bob"),
+        (b"prevValue=ann", b"prevIndex=3"),
+        (b"", b"other=%b&prevValue=bob" % PADDING),
+    ):
+        assert outcome(b"DELETE", query, body, content_type) == (101, b"ann")
+    assert outcome(b"DELETE", b"", b"prevValue=", content_type) == (201, b"ann")
+    assert outcome(b"DELETE", b"", b"prevValue=ann&prevIndex=4", content_type) == (0, None)
+
+
+def test_a_delete_ignores_the_rest_of_its_body(wire):
+    for body in (b"", b"{}", b"%zz;", b"ttl=never&value=x", b"prevExist=true"):
+        assert outcome(b"DELETE", b"", body) == (0, None)
+    wire.service.store.apply(Request(Op.SET, b"/d/k", b"v"))
+    assert wire.request(b"DELETE", b"/v2/keys/d", b"recursive=true&dir=true").status == 403
+
+
+@pytest.mark.parametrize(
+    ("body", "content_type"),
+    [
+        (b'{"prevValue":"ann"}', JSON),
+        (b'{"prevValue":"ann"}', FORM),
+        (multipart(b"prevValue", b"ann"), MULTIPART),
+        (b"a=1;prevValue=ann", UNTYPED),
+        pytest.param(b"{%bprevValue" % PADDING[4:], JSON, id="across two slices"),
+    ],
+)
+def test_a_condition_that_cannot_be_read_is_rejected(body, content_type):
+    for method, value in ((b"PUT", b"new"), (b"DELETE", None)):
+        for query in (b"value=new", b"value=new&prevIndex=4"):
+            assert outcome(method, query, body, content_type) == (210, b"ann")
+        assert outcome(method, b"value=new&prevValue=ann", body, content_type) == (0, value)
+
+
+def test_a_value_may_mention_a_condition():
+    assert outcome(b"PUT", b"", b"ttl=60&value=prevIndex") == (0, b"prevIndex")
