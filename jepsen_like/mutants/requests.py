@@ -28,6 +28,11 @@ def _unread_condition_ignored(*_: object) -> Iterator[None]:
     return iter(())
 
 
+@replaces(params, "_add_other_field")
+def _other_fields_ignored(*_: object) -> None:
+    pass
+
+
 MUTANTS: Final = (
     define(
         "JSON body ignored", "A PUT whose body is not a form stores an empty value.",
@@ -49,5 +54,17 @@ MUTANTS: Final = (
             _WRITES + "test_a_condition_that_cannot_be_read_is_rejected", "210",
             (b'{"prevValue":"ann"}', b"application/json"),
         ),
+    ),
+    define(
+        "misspelled condition ignored", "A write ignores its unknown and repeated parameters.",
+        _other_fields_ignored,
+        OneTest(
+            _WRITES + "test_a_misspelled_condition_is_obeyed", "code",
+            (b"prevExists=false", b"prevExists=true", 105),
+        ),
+        OneTest(
+            _WRITES + "test_no_condition_hides_another_one", "209", (b"prevIndex=0", b"prevIndex=3")
+        ),
+        OneTest(_WRITES + "test_a_name_in_another_case_empties_no_key", "209"),
     ),
 )  # fmt: skip

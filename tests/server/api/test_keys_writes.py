@@ -151,3 +151,49 @@ def test_a_condition_that_cannot_be_read_is_rejected(body, content_type):
 
 def test_a_value_may_mention_a_condition():
     assert outcome(b"PUT", b"", b"ttl=60&value=prevIndex") == (0, b"prevIndex")
+
+
+@pytest.mark.parametrize(
+    ("fails", "holds", "code"),
+    [
+        (b"prevExists=false", b"prevExists=true", 105),
+        (b"PREV_EXIST=false", b"PrevExist=true", 105),
+        (b"prevvalue=bob", b"prev_value=ann&prevValue=ann", 101),
+        (b"prev-index=3", b"PrevIndex=4", 101),
+    ],
+)
+def test_a_misspelled_condition_is_obeyed(fails, holds, code):
+    assert outcome(b"PUT", fails, b"value=new") == (code, b"ann")
+    assert outcome(b"PUT", b"", b"value=new&" + fails) == (code, b"ann")
+    assert outcome(b"PUT", b"value=new", b'{"%b"}' % fails, JSON) == (210, b"ann")
+    assert outcome(b"PUT", holds, b"value=new") == (0, b"new")
+    if code == 101:
+        assert outcome(b"DELETE", fails) == outcome(b"DELETE", b"", fails) == (101, b"ann")
+        assert outcome(b"DELETE", holds) == (0, None)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        (b"prevValue=ann", b"prevValue=bob"),
+        (b"prevValue=ann", b"prev_value=bob"),
+        (b"prevIndex=0", b"prevIndex=3"),
+    ],
+)
+def test_no_condition_hides_another_one(one, other):
+    for method in (b"PUT", b"DELETE"):
+        for query, body in ((one, other), (other, one), (one + b"&" + other, b"")):
+            assert outcome(method, query, body) == (209, b"ann")
+
+
+def test_a_name_in_another_case_empties_no_key():
+    for text in (b"Value=new", b"ttl=60&REFRESH=true", b"Dir=true"):
+        assert outcome(b"PUT", text) == outcome(b"PUT", b"", text) == (209, b"ann")
+
+
+def test_other_unknown_parameters_are_ignored(wire):
+    unknown = b"Value=x&TTL=never&Dir=true&preview=1&previous=2&prevValues2=3&prevExists="
+    assert outcome(b"PUT", unknown, b"value=new&" + unknown) == (0, b"new")
+    assert outcome(b"PUT", b"_=1&ttl=60") == (0, b"")
+    assert outcome(b"DELETE", unknown) == (0, None)
+    assert wire.request(b"GET", b"/v2/keys/?prevExists=x&prevIndex=1&prevIndex=2").status == 200
