@@ -33,6 +33,11 @@ def _other_fields_ignored(*_: object) -> None:
     pass
 
 
+@replaces(params, "_utf8_length")
+def _any_bytes_accepted(text: bytes, is_last: bool) -> int:
+    return len(text)
+
+
 MUTANTS: Final = (
     define(
         "JSON body ignored", "A PUT whose body is not a form stores an empty value.",
@@ -66,5 +71,10 @@ MUTANTS: Final = (
             _WRITES + "test_no_condition_hides_another_one", "209", (b"prevIndex=0", b"prevIndex=3")
         ),
         OneTest(_WRITES + "test_a_name_in_another_case_empties_no_key", "209"),
+    ),
+    define(
+        "unreadable value stored", "A value that is not UTF-8 is acknowledged.",
+        _any_bytes_accepted,
+        OneTest(_WRITES + "test_a_value_that_could_not_be_read_back_is_rejected", "209", (b"%FC",)),
     ),
 )  # fmt: skip

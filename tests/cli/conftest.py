@@ -76,8 +76,8 @@ class Member(NamedTuple):
         return kvraftctl("--endpoints", self.url, *words, typed=typed, terminal=terminal)
 
     def set_bytes(self, key: str, value: bytes) -> None:
-        """Store a value that our clients reject."""
-        form = urlencode({"value": value}).encode()
+        """Store a value that is not UTF-8, as etcd would."""
+        form = urlencode({"value": value, "anyBytes": "true"}).encode()
         Transport(no_tls).exchange(
             "PUT",
             parse_url(f"{self.url}/v2/keys{key}"),

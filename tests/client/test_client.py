@@ -200,7 +200,8 @@ async def test_special_characters_in_keys_and_values_round_trip(
 
 
 async def test_non_utf8_value_of_another_client_can_be_compared(client: Client, root: str) -> None:
-    await client._perform(requests.put(f"{root}/b", value="")._replace(body=b"value=%FF%FE+ok"))
+    form = b"value=%FF%FE+ok&anyBytes=true"
+    await client._perform(requests.put(f"{root}/b", value="")._replace(body=form))
     assert (await client.get(f"{root}/b")).value == "\ufffd\ufffd ok"
     await client.compare_and_delete(f"{root}/b", prev_value=b"\xff\xfe ok")
 

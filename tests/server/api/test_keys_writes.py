@@ -197,3 +197,44 @@ def test_other_unknown_parameters_are_ignored(wire):
     assert outcome(b"PUT", b"_=1&ttl=60") == (0, b"")
     assert outcome(b"DELETE", unknown) == (0, None)
     assert wire.request(b"GET", b"/v2/keys/?prevExists=x&prevIndex=1&prevIndex=2").status == 200
+
+
+# --- values that are not UTF-8 -----------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"Z%FCrich",
+        b"%C0%AF",
+        b"%ED%A0%80",
+        b"%F4%90%80%80",
+        b"%E2%82",
+        pytest.param(PADDING + b"%E2%82", id="long"),
+    ],
+)
+def test_a_value_that_could_not_be_read_back_is_rejected(value):
+    for query in (b"", b"prevExist=true", b"prevValue=ann", b"anyBytes=false"):
+        assert outcome(b"PUT", query, b"value=" + value) == (209, b"ann")
+    assert outcome(b"PUT", b"value=" + value) == (209, b"ann")
+    assert outcome(b"POST", b"", b"value=" + value) == (209, b"ann")
+
+
+@pytest.mark.parametrize("shift", range(4))
+def test_characters_may_cross_the_slices_of_a_long_value(shift):
+    value = b"x" * shift + "\U0001f600".encode() * (PARSE_SLICE_BYTES // 2) + "\ufffd".encode()
+    assert outcome(b"PUT", b"", b"value=" + value) == (0, value)
+
+
+def test_a_stored_value_that_is_not_utf8_stays_usable():
+    old = b"Z\xfc"
+    assert outcome(b"PUT", b"", b"refresh=true&ttl=60&prevValue=Z%FC", stored=old) == (0, old)
+    assert outcome(b"PUT", b"", b"value=Z%C3%BC&prevValue=Z%FC", stored=old) == (0, b"Z\xc3\xbc")
+    assert outcome(b"DELETE", b"prevValue=Z%FD", stored=old) == (101, old)
+    assert outcome(b"DELETE", b"prevValue=Z%FC", stored=old) == (0, None)
+    assert outcome(b"PUT", b"anyBytes=true", b"value=Z%FC") == (0, old)
+
+
+def test_a_name_need_not_be_utf8(wire):
+    assert wire.request(b"PUT", b"/v2/keys/caf%E9", b"value=1").status == 201
+    assert wire.request(b"GET", b"/v2/keys/caf%E9").document["node"]["value"] == "1"

@@ -78,8 +78,8 @@ def test_unknown_parameters_are_ignored_where_they_have_no_effect():
         (b"&&value=x&&", b"x"),
         (b"value", b""),
         (b"%76alue=x", b"x"),
-        (b"value=%ff%00", b"\xff\x00"),
-        (b"value=\xff", b"\xff"),
+        (b"value=%c3%bc%00", b"\xc3\xbc\x00"),
+        (b"value=\xc3%bc", b"\xc3\xbc"),
         (b"Value=x&value=y", b"y"),
         (b"value=line\r\n", b"line\r\n"),
     ],
@@ -130,7 +130,7 @@ def test_query_cache_is_limited():
 def test_any_value_survives_encoding(value, other):
     for encode in (quote_plus, quote_from_bytes):
         form = f"x={encode(other)}&value={encode(value)}".encode()
-        assert parse_params(b"", form, b"PUT").value == value
+        assert parse_params(b"anyBytes=true", form, b"PUT").value == value
 
 
 @given(st.text(alphabet="ab=&%41+v", max_size=20))

@@ -46,7 +46,8 @@ def test_edits_do_not_extend_a_ttl(page, cluster):
 @pytest.mark.parametrize("link", ["/", "!v3:/"])
 def test_a_real_replacement_character_is_text(page, cluster, link):
     for name, value in (("real", "\ufffd".encode()), ("invalid", b"\xff")):
-        assert page.request.put(f"{cluster.urls[0]}/v2/keys/{name}?value={quote(value)}").ok
+        query = f"value={quote(value)}&anyBytes=true"
+        assert page.request.put(f"{cluster.urls[0]}/v2/keys/{name}?{query}").ok
         put(cluster.urls[0], f"/{name}", value)
     go_to(page, f"{link}real")
     expect(page.locator("#details .card header")).to_have_text("ValueText")

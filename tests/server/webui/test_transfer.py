@@ -308,7 +308,7 @@ def test_an_import_has_only_the_hidden_keys_that_its_header_names(page, cluster,
 
 
 def test_an_export_reports_what_it_omits_and_replaces(page, cluster):
-    assert page.request.put(f"{cluster.urls[0]}/v2/keys/app/a?value=%ff").ok
+    assert page.request.put(f"{cluster.urls[0]}/v2/keys/app/a?value=%ff&anyBytes=true").ok
     open_key(page, "app/")
     choose_action(page, "Export")
     expect(page.locator("#notice")).to_contain_text("without any hidden keys")

@@ -17,7 +17,7 @@ from tests.system.conformance.attempts import dealt, in_time, run_replay
 
 REPLAY: Final = (sys.executable, "-m", "tests.system.conformance.replay_at_once")
 KEYS_CASES: Final = Path(__file__).with_name("keys.jsonl").read_text("utf-8").splitlines()
-KEYS_CASE_COUNT: Final = 348
+KEYS_CASE_COUNT: Final = 344
 KEYS_LATE: Final = "TimeoutError"  # no response within 15 s, usually to a 10 MiB write
 KEYS_TIMED: Final = {  # these compare a TTL, or depend on when a key expires
     json.loads(line)["name"] for line in KEYS_CASES if "ttl" in line or '"sleep"' in line
