@@ -1,11 +1,15 @@
-"""Mutants of the rules that keep a write from doing something else than its request says."""
+"""Mutants of the rules that keep a write to its request, and a read to its permissions."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
+from kvraft.core.store.event import Event
 from kvraft.server.api import params
+from kvraft.server.api.access import AccessControl
 
+_READS: Final = "tests/server/api/test_listing_permission.py::"
+_AGREEMENT: Final = _READS + "test_listings_and_watches_agree_with_direct_reads"
 _WRITES: Final = "tests/server/api/test_keys_writes.py::"
 
 
@@ -36,6 +40,23 @@ def _other_fields_ignored(*_: object) -> None:
 @replaces(params, "_utf8_length")
 def _any_bytes_accepted(text: bytes, is_last: bool) -> int:
     return len(text)
+
+
+@replaces(AccessControl, "_may_read_values")
+def _files_unchecked(*_: object) -> bool:
+    return True
+
+
+@replaces(AccessControl, "admit_listing")
+def _long_listing_unchecked(
+    access: AccessControl, exchange: object, view: object, respond: Callable[[], None]
+) -> None:
+    respond()
+
+
+@replaces(Event, "without_values")
+def _values_kept(event: Event) -> Event:
+    return event
 
 
 MUTANTS: Final = (
@@ -76,5 +97,18 @@ MUTANTS: Final = (
         "unreadable value stored", "A value that is not UTF-8 is acknowledged.",
         _any_bytes_accepted,
         OneTest(_WRITES + "test_a_value_that_could_not_be_read_back_is_rejected", "209", (b"%FC",)),
+    ),
+    define(
+        "listing shows any file", "A listing needs only the permission for its directory.",
+        _files_unchecked, OneTest(_AGREEMENT, "shows .*/app/password", (("/app", "/app/color"),)),
+    ),
+    define(
+        "long listing shows any file", "Only the files of a short listing are authorized.",
+        _long_listing_unchecked,
+        OneTest(_READS + "test_the_last_file_of_a_long_listing_is_checked", "UNAUTH", (2000,)),
+    ),
+    define(
+        "watch shows a file at its directory", "`/a/*` lets a watch see the values of `/a`.",
+        _values_kept, OneTest(_AGREEMENT, "wait=true.* shows", (("/app/*",),)),
     ),
 )  # fmt: skip

@@ -16,14 +16,19 @@ if TYPE_CHECKING:
 class WatchPermission:
     """The permission that one watch relies on."""
 
-    __slots__ = ("_access", "_checked_count", "_needed", "_user")
+    __slots__ = ("_access", "_checked_count", "_needed", "_path", "_user", "hides_own_values")
 
-    def __init__(self, access: AccessControl, user: User | None, needed: NeededPermission) -> None:
-        """`user`: see `AccessControl.admitted_user`."""
+    def __init__(
+        self, access: AccessControl, user: User | None, needed: NeededPermission, path: bytes
+    ) -> None:
+        """`user`: see `AccessControl.admitted_user`; `path`: that of the watcher."""
         self._access = access
         self._user = user
         self._needed = needed
+        self._path = path
         self._checked_count = access.auth.change_count
+        # `/a/*` allows a watch of the directory `/a/`. At another index, `/a` may be a file.
+        self.hides_own_values = not access.may_read(user, path)
 
     def is_valid(self) -> bool:
         access = self._access
@@ -31,4 +36,5 @@ class WatchPermission:
             if not access.permits(self._user, self._needed):
                 return False
             self._checked_count = access.auth.change_count
+            self.hides_own_values = not access.may_read(self._user, self._path)
         return not access.is_closed()

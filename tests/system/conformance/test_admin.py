@@ -13,7 +13,7 @@ import pytest
 
 from tests.system.conformance.recordings import ADMIN_CASES, run_fresh_replay
 
-CASE_COUNT: Final = 48
+CASE_COUNT: Final = 47
 REPLAYERS: Final = 4
 
 pytestmark = pytest.mark.timeout(400)

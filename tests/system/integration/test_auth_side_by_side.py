@@ -145,13 +145,15 @@ def differs_on_purpose(request: Request) -> bool:
     """kvraft ignores a trailing slash, and requires more permissions to delete a tree.
 
     It also accepts the patterns `/a` and `/a/*` together for a user's recursive request, and
-    requires the whole tree for a guest's.
+    requires the whole tree for a guest's. A listing needs the permission for each of its files.
     """
     path, _, query = request.path.partition("?")
     if query and not request.credentials:
         return True
     if not path.startswith("/v2/keys/") or request.credentials == "root:p":
         return False
+    if request.method == "GET" and not query and path in ("/v2/keys/", "/v2/keys/a"):
+        return True
     if path == "/v2/keys/a" and query and request.credentials:
         return True
     return path != "/v2/keys/" and path.endswith("/") or bool(query) and request.method == "DELETE"
