@@ -6,7 +6,7 @@ from typing import Final
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.core.store.event import Event
 from kvraft.server.api import params
-from kvraft.server.api.access import AccessControl
+from kvraft.server.api.access import AccessControl, NeededPermission
 
 _READS: Final = "tests/server/api/test_listing_permission.py::"
 _AGREEMENT: Final = _READS + "test_listings_and_watches_agree_with_direct_reads"
@@ -57,6 +57,12 @@ def _long_listing_unchecked(
 @replaces(Event, "without_values")
 def _values_kept(event: Event) -> Event:
     return event
+
+
+@wraps(AccessControl, "permission_for")
+def _comparison_needs_no_read(original: Function, *args: object) -> NeededPermission:
+    needed: NeededPermission = original(*args)
+    return needed._replace(compares_value=False)
 
 
 MUTANTS: Final = (
@@ -110,5 +116,13 @@ MUTANTS: Final = (
     define(
         "watch shows a file at its directory", "`/a/*` lets a watch see the values of `/a`.",
         _values_kept, OneTest(_AGREEMENT, "wait=true.* shows", (("/app/*",),)),
+    ),
+    define(
+        "writer tests a guess", "`prevValue` needs only the write permission.",
+        _comparison_needs_no_read,
+        OneTest(
+            "tests/server/api/test_access.py::test_a_writer_cannot_test_a_guess_of_the_value",
+            "401", (b"wrong",),
+        ),
     ),
 )  # fmt: skip
