@@ -7,6 +7,7 @@ from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wrap
 from kvraft.core.store.event import Event
 from kvraft.server.api import params
 from kvraft.server.api.access import AccessControl, NeededPermission
+from kvraft.server.v3 import unknown_fields
 
 _READS: Final = "tests/server/api/test_listing_permission.py::"
 _AGREEMENT: Final = _READS + "test_listings_and_watches_agree_with_direct_reads"
@@ -63,6 +64,11 @@ def _values_kept(event: Event) -> Event:
 def _comparison_needs_no_read(original: Function, *args: object) -> NeededPermission:
     needed: NeededPermission = original(*args)
     return needed._replace(compares_value=False)
+
+
+@replaces(unknown_fields, "check_unknown_field")
+def _unknown_fields_ignored(*_: object) -> None:
+    pass
 
 
 MUTANTS: Final = (
@@ -123,6 +129,15 @@ MUTANTS: Final = (
         OneTest(
             "tests/server/api/test_access.py::test_a_writer_cannot_test_a_guess_of_the_value",
             "401", (b"wrong",),
+        ),
+    ),
+    define(
+        "misspelled compare ignored", "The gateway ignores every unknown field.",
+        _unknown_fields_ignored,
+        OneTest(
+            "tests/server/v3/test_unknown_fields.py::"
+            "test_a_transaction_does_not_lose_its_misspelled_condition",
+            "DID NOT RAISE", ("Compare",),
         ),
     ),
 )  # fmt: skip

@@ -39,7 +39,22 @@ _NOT_PUNCTUATION: Final = bytes(range(256)).translate(None, b",{[")
 _NUMBER: Final = re.compile(r" *+-?[0-9]++(\.[0-9]++)?([eE][-+]?[0-9]{1,9})? *+")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
-_DECODER: Final = json.JSONDecoder(parse_float=Decimal)  # a float would round a lease ID
+_MORE_FIELDS: Final = re.compile(r'[ \t\r\n]*+,[ \t\r\n]*+"')
+
+type OnUnknown = Callable[[type, dict[str, object], str], None]
+"""Gets the class and the object of a message, and an unknown name in it. May raise DecodeError."""
+
+
+def _unique_fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Reject a repeated field, because one of its values would be lost."""
+    fields = dict(pairs)
+    if len(fields) < len(pairs) and any(fields[name] != value for name, value in pairs):
+        raise DecodeError("a field is repeated with another value")
+    return fields
+
+
+# A float would round a lease ID.
+_DECODER: Final = json.JSONDecoder(parse_float=Decimal, object_pairs_hook=_unique_fields)
 
 
 def encode_if_small(message: Message, first: int = 0) -> bytes | None:
@@ -186,23 +201,25 @@ def _encode_scalar(field: FieldSchema, value: Value) -> bytes:
     return b"%d" % value if field.json_number else b'"%d"' % value
 
 
-def decode_all[M: Message](message: type[M], data: bytes, max_fields: int) -> list[M]:
-    """Decode concatenated documents, ignoring unknown fields.
+def decode_all[M: Message](
+    message: type[M], data: bytes, max_fields: int, on_unknown: OnUnknown
+) -> list[M]:
+    """Decode concatenated documents.
 
     Raises DecodeError; TrailingData if some documents were valid.
     """
     messages: list[M] = []
-    for _ in _decode_documents(message, data, max_fields, messages):
+    for _ in _decode_documents(message, data, max_fields, on_unknown, messages):
         pass
     return messages
 
 
 def decode_in_slices[M: Message](
-    message: type[M], data: bytes, max_fields: int
+    message: type[M], data: bytes, max_fields: int, on_unknown: OnUnknown
 ) -> Generator[None, None, M]:
     """Decode the first document; none counts as `{}`. Yields after each slice of work."""
     messages: list[M] = []
-    for count, _ in enumerate(_decode_documents(message, data, max_fields, messages)):
+    for count, _ in enumerate(_decode_documents(message, data, max_fields, on_unknown, messages)):
         if messages:
             break
         # The first step scans the whole text and the second parses it, so a pause follows each.
@@ -212,11 +229,12 @@ def decode_in_slices[M: Message](
 
 
 def _decode_documents[M: Message](
-    message: type[M], data: bytes, max_fields: int, messages: list[M]
+    message: type[M], data: bytes, max_fields: int, on_unknown: OnUnknown, messages: list[M]
 ) -> Generator[None]:
     """Append to `messages`. Yields around each document, and before each message in it."""
     field_count = len(data.translate(None, _NOT_PUNCTUATION))
-    text = data.decode("utf-8", "replace").removeprefix("\ufeff")
+    # A byte that is not UTF-8 becomes a lone surrogate, which `_decode_scalar` rejects.
+    text = data.decode("utf-8", "surrogateescape").removeprefix("\ufeff")
     at = _skip_blanks(text, 0)
     while at < len(text):
         # Each document counts as a field too, because a bare `null` has no punctuation to count.
@@ -225,10 +243,14 @@ def _decode_documents[M: Message](
         yield
         try:
             document, end = _parse_document(text, at)
-            messages.append((yield from _decode_message(message, document, protobuf.MAX_DEPTH)))
+            if _MORE_FIELDS.match(text, end):
+                raise DecodeError("invalid JSON: more fields follow the closing brace")
+            decoded = yield from _decode_message(message, document, on_unknown, protobuf.MAX_DEPTH)
+            messages.append(decoded)
         except DecodeError as error:
             if messages:
-                raise TrailingData(str(error), messages, text[at:].encode()) from None
+                rest = text[at:].encode("utf-8", "surrogateescape")
+                raise TrailingData(str(error), messages, rest) from None
             raise
         yield
         at = _skip_blanks(text, end)
@@ -258,7 +280,7 @@ def _fields_by_name(message: type[Message]) -> dict[str, FieldSchema]:
 
 
 def _decode_message[M: Message](
-    message: type[M], document: object, depth_left: int
+    message: type[M], document: object, on_unknown: OnUnknown, depth_left: int
 ) -> Generator[None, None, M]:
     yield
     if not depth_left:
@@ -271,14 +293,18 @@ def _decode_message[M: Message](
     values = schema_of(message).defaults.copy()
     for name, value in document.items():
         field = fields.get(name)
-        if field is None or value is None or (field.repeated and value == []):
+        if field is None:
+            on_unknown(message, document, name)
+            continue
+        if value is None or (field.repeated and value == []):
             continue
         if field.repeated and not isinstance(value, list):
             raise DecodeError(f"field {name} must be an array")
         items: list[object] = []
         for item in value if field.repeated else (value,):
             if field.kind == protobuf.MESSAGE:
-                items.append((yield from _decode_message(field.message, item, depth_left - 1)))
+                child = yield from _decode_message(field.message, item, on_unknown, depth_left - 1)
+                items.append(child)
             else:
                 items.append(_decode_scalar(field, item))
         values[field.position] = items if field.repeated else items[0]

@@ -62,8 +62,12 @@ def from_binary(data, max_fields=1000):
     return protobuf.decode(Sample, data, max_fields)
 
 
+def ignore(*_unknown_field):
+    pass
+
+
 def from_json(data, max_fields=1000):
-    return protobuf_json.decode_all(Sample, data, max_fields)
+    return protobuf_json.decode_all(Sample, data, max_fields, ignore)
 
 
 @pytest.mark.parametrize(
@@ -166,7 +170,9 @@ def test_long_messages_are_decoded_in_slices():
     message = Sample(child=Sample(children=[Sample(1)] * 2000))
     for steps in (
         protobuf.Decoder(Sample, protobuf.encode(message), 9999).finish_in_slices(),
-        protobuf_json.decode_in_slices(Sample, encoded(protobuf_json, message)[0] + b"{", 9999),
+        protobuf_json.decode_in_slices(
+            Sample, encoded(protobuf_json, message)[0] + b"{", 9999, ignore
+        ),
     ):
         decoded = []
         assert len(list(collect(steps, decoded))) >= 4

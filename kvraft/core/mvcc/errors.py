@@ -33,6 +33,9 @@ DUPLICATE_KEY: Final = Status(
     Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
 )
 INVALID_SORT: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
+INVALID_COMPARE: Final = Status(
+    Code.INVALID_ARGUMENT, "kvraft: a compare has an unknown result or target"
+)
 REQUEST_TOO_LARGE: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 LEASE_NOT_FOUND: Final = Status(Code.NOT_FOUND, "etcdserver: requested lease not found")
 NO_SPACE: Final = Status(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")

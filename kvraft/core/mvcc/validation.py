@@ -12,6 +12,8 @@ from kvraft.core.mvcc.index import interval_end
 from kvraft.core.mvcc.messages import (
     BY_VALUE,
     DESCEND,
+    LEASE,
+    NOT_EQUAL,
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
@@ -77,6 +79,8 @@ def _validate_shape(request: TxnRequest, max_ops: int) -> None:
         raise RpcError(*errors.TOO_MANY_OPS)
     for compare in request.compare:
         _require_key(compare.key)
+        if not (0 <= compare.result <= NOT_EQUAL and 0 <= compare.target <= LEASE):
+            raise RpcError(*errors.INVALID_COMPARE)  # it could hold for any key
     for op in [*request.success, *request.failure]:
         if op.count(None) != len(op) - 1:  # exactly one field must be set
             raise RpcError(*errors.KEY_NOT_FOUND)  # etcd's error for an empty operation

@@ -22,6 +22,7 @@ from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.response import JSON, STATUS_TEXT
 from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
+from kvraft.server.v3.unknown_fields import check_unknown_field
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
@@ -170,9 +171,12 @@ class GatewayCall(Call):
             request is TxnRequest and body.count(b"{") > LONG_TXN_OBJECTS
         )
         if is_long and self.input_ended and not self.method.is_streaming:
-            return [LongRequest(protobuf_json.decode_in_slices(request, body, 2 * max_fields))], b""
+            steps = protobuf_json.decode_in_slices(
+                request, body, 2 * max_fields, check_unknown_field
+            )
+            return [LongRequest(steps)], b""
         try:
-            return protobuf_json.decode_all(request, body, 2 * max_fields), b""
+            return protobuf_json.decode_all(request, body, 2 * max_fields, check_unknown_field), b""
         except protobuf.TrailingData as trailing:
             if self.input_ended:
                 # As in etcd, invalid data after the last complete request is ignored.

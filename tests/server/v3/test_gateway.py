@@ -66,6 +66,8 @@ async def test_invalid_bodies_are_rejected(server):
         (post(b"lease/keepalive", b"null" * 16_002), 400, "too many operations"),
         (post(b"kv/put", b" " * 600_000), 400, "key is not provided"),
         (post(b"kv/put", b" " * 600_000 + b"{"), 400, "invalid JSON"),
+        (post(b"kv/txn", b'{"Compare":[{}]}'), 400, 'unknown field "Compare"'),
+        (post(b"kv/put", b" " * 600_000 + b'{"Value":"eA=="}'), 400, 'unknown field "Value"'),
         (put(bytes(1_600_000)), 400, "request is too large"),
         (put(bytes(2_200_000)), 429, "larger than max"),
         (post(b"kv/put", bytes(server.port.max_body_bytes + 1)), 429, "larger than max"),
