@@ -242,13 +242,19 @@ def _creates_only(exchange: MemberConnection) -> bool:
     client cannot rule out the latter by reading first.
     """
     return any(
-        name.lower() == b"if-none-match" and value == b"*" for name, value in exchange.fields
+        name.lower() == b"if-none-match" and value.rstrip(b" \t") == b"*"
+        for name, value in exchange.fields
     )
 
 
 def _limited_body(exchange: MemberConnection) -> bytes:
     if exchange.body_too_large or len(exchange.body) > MAX_AUTH_BODY_BYTES:
         raise AuthError(413, f"The request body exceeds {MAX_AUTH_BODY_BYTES} bytes")
+    try:
+        exchange.body.decode()
+    except UnicodeDecodeError:
+        # Otherwise a password or a pattern would be stored with other bytes.
+        raise AuthError(400, "The request body is not UTF-8") from None
     return exchange.body
 
 

@@ -31,6 +31,8 @@ PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
 _JSON_CONTENT_TYPE: Final = b"application/json"
 _PEER_URLS_FIELD: Final = "peerurls"
+# Ignoring this field of the v3 API would give the new member a vote.
+_LEARNER_FIELDS: Final = ("islearner", "is_learner", "learner")
 # An ID needs only 16 hex digits, but may have leading zeros. This limit keeps parsing cheap.
 _MAX_ID_DIGITS: Final = 1000
 _HEX_DIGITS: Final = frozenset("0123456789abcdefABCDEF")
@@ -76,6 +78,8 @@ def parse_peer_urls(body: bytes) -> tuple[str, ...]:
         raise BadBody(f"json: cannot unmarshal {gojson.kind(document)} into a member")
     urls: list[str] = []
     for name, value in document.items():
+        if value is True and name.lower() in _LEARNER_FIELDS:
+            raise BadBody("the v2 API cannot add a learner; use `etcdctl member add --learner`")
         if name.lower() != _PEER_URLS_FIELD:
             continue
         if value is not None and not isinstance(value, list):

@@ -100,8 +100,15 @@ def test_a_trailing_slash_is_ignored(wire, send):
         assert send("GET", path).status == 200
 
 
-def test_if_none_match_creates_a_user_but_never_updates_one(wire, send):
-    new, body = b"If-None-Match: *", '{"user":"bob","password":"x"}'
+def test_a_password_that_is_not_utf8_is_rejected(wire):
+    rejected = wire.request(b"PUT", b"/v2/auth/users/bob", b'{"user":"bob","password":"caf\xe9"}')
+    assert (rejected.status, rejected.body) == (400, b'{"message":"The request body is not UTF-8"}')
+    assert wire.service.store.get_record(b"/2/users/bob") is None
+
+
+@pytest.mark.parametrize("new", [b"If-None-Match: *", b"if-none-match: * "])
+def test_if_none_match_creates_a_user_but_never_updates_one(wire, send, new):
+    body = '{"user":"bob","password":"x"}'
     assert send("PUT", "/users/bob", body, new).status == 201
     record = wire.service.store.get_record(b"/2/users/bob")
     assert record is not None

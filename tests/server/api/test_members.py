@@ -139,6 +139,13 @@ def test_peer_urls_are_parsed_from_the_body(body, urls):
     assert parse_peer_urls(body) == urls
 
 
+def test_a_request_for_a_learner_adds_no_voter(wire, client):
+    rejected = send_change(client, b"POST", body=URLS[:-1] + b',"isLearner":true}')
+    assert (rejected.status, wire.service.changes) == (400, [])
+    assert "--learner" in message_of(rejected)
+    assert parse_peer_urls(b'{"peerURLs":["x"],"isLearner":false}') == ("x",)
+
+
 def test_truncated_body_raises_bad_body():
     for cut in range(len(URLS)):
         with pytest.raises(BadBody):
