@@ -123,17 +123,17 @@ def below(root: bytes, path: bytes) -> bool:
 
 
 def _same(one: dict[str, Any], other: dict[str, Any]) -> bool:
-    """Compare all but the TTLs that are left, and the whole seconds of the expirations.
+    """Compare all but the whole seconds of the expirations.
 
-    The first depend on the moment. The others include the clock offset, which a member that has
-    loaded a snapshot also applies to earlier events.
+    Those include the clock offset, which a member that has loaded a snapshot also applies to
+    earlier events. An event's `ttl` has no offset, so it shows if the deadlines differ.
     """
     return _timeless(one) == _timeless(other)
 
 
 def _timeless(document: dict[str, Any]) -> str:
     def plain(node: Any) -> Any:
-        fields = {name: value for name, value in node.items() if name != "ttl"}
+        fields = dict(node)
         if "expiration" in fields:
             fields["expiration"] = fields["expiration"].partition(".")[2]
         return fields

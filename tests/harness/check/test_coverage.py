@@ -60,11 +60,12 @@ def test_merged_event_has_the_earliest_receive_time() -> None:
     assert merge(sessions).events[4].at_ns == 500
 
 
-def test_events_may_differ_in_remaining_ttl() -> None:
+def test_copies_of_an_event_must_have_the_same_ttl() -> None:
     events = [seen(4, "/a"), seen(4, "/a")]
     events[1].document["node"]["ttl"] = 7
     sessions = [session(b"/", 1, event._replace(text=b"%d" % n)) for n, event in enumerate(events)]
-    assert len(merge(sessions).events) == 1
+    with pytest.raises(Violation, match="two events at one index"):
+        merge(sessions)
 
 
 def test_session_without_events_covers_nothing() -> None:
@@ -86,11 +87,11 @@ def test_ranges_are_joined_and_intersected() -> None:
 
 
 def test_copies_of_an_event_may_differ_by_a_clock_offset_but_not_in_their_deadline() -> None:
-    def expiring(seconds: str) -> ReceivedEvent:
-        node = {"key": "/a", "expiration": f"2027-01-05T21:51:{seconds}Z"}
+    def expiring(seconds: str, ttl: int = 60) -> ReceivedEvent:
+        node = {"key": "/a", "expiration": f"2027-01-05T21:51:{seconds}Z", "ttl": ttl}
         return ReceivedEvent(1, seconds.encode(), {"node": node})
 
     assert list(by_index([expiring("29.695821187"), expiring("32.695821187")])) == [1]
-    for other in (expiring("29.695821188"), seen(1, "/a")):
+    for other in (expiring("29.695821188"), expiring("32.695821187", 63), seen(1, "/a")):
         with pytest.raises(Violation, match="two events at one index"):
             by_index([expiring("29.695821187"), other])
