@@ -14,6 +14,7 @@ from kvraft.core.replica import limits
 from kvraft.core.replica.authorization import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
 from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.quota import MAX_OVERHEAD_BYTES
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.machine import Applied
@@ -92,7 +93,7 @@ class PendingWrite(AuthorizedChange):
         self.created_ns = created_ns
         self.term = NOT_SENT
         self.completed = False
-        # `growth_bytes` estimates what the write adds to the v2 keys. It stays 0 without a quota.
+        # `growth_bytes` estimates what the write adds to the v2 keys. It is 0 far below the quota.
         self.growth_bytes = 0
         self.writes_record = writes_record  # such a write may outdate other authorizations
         self.authorizer = None
@@ -143,6 +144,10 @@ class ProposalTable:
         """True if further writes must be rejected."""
         max_bytes = self._max_bytes or limits.MAX_PENDING_BYTES
         return len(self._pending) >= limits.MAX_PENDING_PROPOSALS or self._bytes >= max_bytes
+
+    def max_growth_bytes(self, payload: bytes) -> int:
+        """Return the most that the pending writes and one more can add to the v2 keys."""
+        return self._bytes + len(payload) + (len(self._pending) + 1) * MAX_OVERHEAD_BYTES
 
     def add(self, request_id: int, pending: PendingWrite) -> None:
         """Add a new or withdrawn write."""

@@ -11,7 +11,7 @@ leader pushes old events out of it, with ordinary writes.
 from typing import Final
 
 from kvraft.core.store.errors import ErrorKind, StoreError
-from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES, HISTORY_EVENTS
+from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES, HISTORY_EVENTS, MAX_PATH_DEPTH
 from kvraft.core.store.node import File, Node
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
@@ -32,6 +32,12 @@ HISTORY_SLACK_BYTES: Final = 16 << 20
 # A write of up to this size is exempt from the quota if its condition fails on this member. It may
 # still succeed in a race, so the size is limited; locks have small values.
 CONFLICT_VALUE_BYTES: Final = 64 << 10
+# A write adds at most this much to the keys, beyond the size of its request.
+MAX_OVERHEAD_BYTES: Final = (MAX_PATH_DEPTH + 1) * DIRECTORY_BYTES
+# A write is not checked if the keys would stay in the first half of the quota, even if all pending
+# writes added this many times their maximum. So unchecked writes add at most 1/16 of the quota,
+# which the reserve covers if checked writes fill the rest meanwhile.
+UNCHECKED_FACTOR: Final = 8
 
 _CREATING_OPS: Final = frozenset((Op.SET, Op.CREATE, Op.CREATE_IN_ORDER))
 _WRITING_OPS: Final = _CREATING_OPS | {Op.UPDATE, Op.COMPARE_AND_SWAP}

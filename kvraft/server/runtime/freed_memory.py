@@ -21,6 +21,9 @@ RELEASE_RATIO: Final = 1 / 16
 # Values are copied to close the gaps between them only once the freed memory reaches this share of
 # the remaining store's size. So at most about four bytes are copied for each deleted byte.
 REPACK_RATIO: Final = 1 / 4
+# Values are copied only while the process uses more than this share of its memory limit. Below
+# that, the gaps are too small to endanger the process, so closing them is not worth the copying.
+REPACK_MEMORY_RATIO: Final = 1 / 4
 # The store's size is checked once in this many ticks. The store may take a tick to begin freeing
 # removed data, so the interval must be longer than that.
 CHECK_TICKS: Final = 5
@@ -61,11 +64,10 @@ async def release_regularly(replica: Replica) -> None:
     """Return the memory that this replica's store frees, until canceled."""
     release = FreedMemory(replica.store, RELEASE_RATIO)
     repack = FreedMemory(replica.store, REPACK_RATIO)
-    # Without a memory limit, closing the gaps between values is not worth the copying.
-    has_limit = replica.settings.memory_limit_bytes > 0
+    repack_above_bytes = REPACK_MEMORY_RATIO * replica.settings.memory_limit_bytes
     while True:
         await asyncio.sleep(CHECK_TICKS * replica.settings.tick_ms / 1000)
-        must_repack = has_limit and repack.is_due(replica.store)
+        must_repack = repack.is_due(replica.store) and memory.resident_bytes() > repack_above_bytes
         if release.is_due(replica.store) or must_repack:
             if must_repack:
                 await _run_in_slices(repack_values(replica.store), replica)

@@ -123,3 +123,22 @@ def test_a_burst_cannot_grow_the_history_beyond_its_slack():
         assert store.history.size_bytes <= QUOTA + quota.HISTORY_SLACK_BYTES
         assert list(store.watch(b"/k", False, False, event.index).events) == [event]
     assert store.index < 2000
+
+
+def test_writes_far_below_the_quota_are_not_examined(monkeypatch):
+    cluster, examined = Cluster(1, quota_bytes=10**7), []
+    store = cluster.elect(1).store
+    monkeypatch.setattr(quota, "growth_bytes", lambda *_: examined.append(store.keys_bytes) or 0)
+    for number in range(60):
+        outcome_of(cluster, Request(Op.SET, b"/%d" % number, bytes(100_000)), 1)
+    assert 3 * 10**6 < examined[0] < 5 * 10**6
+
+
+@pytest.mark.parametrize("path", [b"/%d", b"/%d" + b"/d" * 120])
+def test_a_burst_that_begins_far_below_the_quota_stays_within_it(path):
+    cluster = Cluster(1, quota_bytes=4 * 10**6)
+    store = cluster.elect(1).store
+    for number in range(100):
+        cluster.put(1, path % number, VALUE * 10)
+    cluster.settle()
+    assert 3.5 * 10**6 <= store.keys_bytes <= 4 * 10**6

@@ -12,6 +12,7 @@ from kvraft.core.mvcc.messages import KeyValue
 from kvraft.core.store.store import Store
 from kvraft.server.runtime import freed_memory
 from kvraft.server.runtime.freed_memory import FreedMemory
+from tests.support.loops import until
 
 LARGE = bytes(10**6)
 
@@ -84,6 +85,22 @@ async def test_steps_let_the_loop_run_and_end_when_the_store_is_replaced(monkeyp
     asyncio.get_running_loop().call_soon(setattr, replica, "store", Store())
     await freed_memory._run_in_slices(steps, replica)
     assert next(steps) == 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("resident_mb", "steps"), [(200, []), (300, ["repack"])])
+async def test_values_are_not_repacked_far_below_the_memory_limit(monkeypatch, resident_mb, steps):
+    settings, done = SimpleNamespace(memory_limit_bytes=10**9, tick_ms=0), []
+    replica = SimpleNamespace(store=store_with_history(20), settings=settings)
+    monkeypatch.setattr(freed_memory.memory, "resident_bytes", lambda: resident_mb * 10**6)
+    monkeypatch.setattr(freed_memory, "repack_values", lambda _: [done.append("repack")])
+    monkeypatch.setattr(freed_memory.memory, "release_free_pages", lambda: [done.append("release")])
+    task = asyncio.create_task(freed_memory.release_regularly(replica))
+    await asyncio.sleep(0)
+    compact(replica.store)
+    await until(lambda: "release" in done)
+    task.cancel()
+    assert done == [*steps, "release"]
 
 
 SCATTERED = """
