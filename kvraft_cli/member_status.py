@@ -213,7 +213,8 @@ def _state(sample: MemberSample, numbers: Mapping[str, float]) -> str:
         return f"{state}, disk full: takes no writes"
     if quota_bytes := numbers.get("kvraft_db_quota_bytes"):
         percent = int(100 * numbers.get("kvraft_db_size_bytes", 0) // quota_bytes)
-        state += f", quota {'exceeded: ' if percent >= 100 else ''}{percent}%"
+        if percent:
+            state += f", quota {'exceeded: ' if percent >= 100 else ''}{percent}%"
     return f"{state}, unhealthy" if sample.healthy is False else state
 
 

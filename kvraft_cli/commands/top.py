@@ -49,7 +49,7 @@ top shows one row per member. It queries each member at its advertised client UR
 endpoint if the member is reachable only there. lag: committed entries that the member has not yet
 applied. writes/s: changes of v2 keys, including expirations; it omits v3. A dash marks what
 etcd does not report. Observers are indented below the member or observer that they follow.
-The state includes the share of the v2 quota in use, if there is one. It is "unknown" if another
+The state includes the share of the v2 quota in use, from 1% on. It is "unknown" if another
 member responds at the URL. Members without a client URL appear only in the summary.
 A second table shows the v3 key space of the members that serve it; quota is the share in use.
 

@@ -122,7 +122,8 @@ def test_state_reports_a_full_disk():
 
 
 @pytest.mark.parametrize(
-    ("quota", "shown"), [(0, ""), (1001, ", quota 99%"), (1000, ", quota exceeded: 100%")]
+    ("quota", "shown"),
+    [(0, ""), (10**9, ""), (1001, ", quota 99%"), (1000, ", quota exceeded: 100%")],
 )
 def test_state_column_shows_v2_quota_usage(quota, shown):
     sample = kvraft_sample("a")

@@ -10,6 +10,7 @@ from math import isclose
 from typing import Final
 
 from kvraft.errors import drop_tracebacks
+from kvraft.lib.program import memory
 from kvraft.server.bootstrap.limits import BOOTSTRAP_PROBE_S
 from kvraft.server.transport.handshake import HandshakeError
 lazy from kvraft.core.replica.replica import ReplicaSettings
@@ -23,10 +24,12 @@ _QUOTA: Final = "the quota in bytes (--quota-backend-bytes, or derived from the 
 
 def shared_settings(replica: ReplicaSettings, v3: V3Config) -> dict[str, float]:
     """Return the values by their names in warnings. Other releases compare by these names."""
+    # A quota that follows from the machine's memory is not a setting: machines may be unequal.
+    is_automatic = replica.min_quota_bytes and replica.memory_limit_bytes == memory.machine_bytes()
     values: dict[str, float] = {
         "--heartbeat-interval": replica.tick_ms,
         "--election-timeout": replica.tick_ms * replica.election_ticks,
-        _QUOTA: replica.quota_bytes,
+        _QUOTA: 0 if is_automatic else replica.quota_bytes,
     }
     if replica.enable_v3:
         values["--auto-compaction-retention in seconds"] = v3.keep_history_s

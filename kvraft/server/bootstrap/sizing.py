@@ -1,9 +1,9 @@
-"""The sizing rule, and the defaults that follow from it under a memory limit.
+"""The sizing rule, and the defaults that follow from it and from the memory limit.
 
     memory = 100 MB + 2 x data
 
 `data` is the budget that v2 and v3 share. It is needed once for the keys, and once for the log, the
-clients' buffers and what slow readers keep.
+clients' buffers and what slow readers keep. The machine's memory counts as a limit too.
 
 Members with different limits keep the same state: a v2 quota is checked before a write is proposed,
 and a v3 command carries the quota of its proposer.
@@ -12,6 +12,7 @@ and a v3 command carries the quota of its proposer.
 import logging
 from typing import Final
 
+from kvraft.lib.program import memory
 from kvraft.lib.program.logs import LogLine
 from kvraft.server.bootstrap.settings import MemoryLimits, ServerSettings
 
@@ -44,20 +45,17 @@ def data_within(limit_bytes: int) -> int:
 
 
 def fit_to_memory(
-    settings: ServerSettings, limit_bytes: int | None
+    settings: ServerSettings, limit_bytes: int
 ) -> tuple[ServerSettings, list[LogLine]]:
     """Return the settings with buffers and default quotas that fit the limit, and lines to log.
 
-    Without a limit nothing changes. A quota from a flag is kept, even if it is too large.
+    A quota from a flag is kept, even if it is too large.
     """
-    if limit_bytes is None:
-        return settings, []
     settings = settings._replace(memory=_limits_within(settings, limit_bytes))
     if settings.quota_bytes:
         return settings, _check_quota(settings, limit_bytes)
     budget_bytes = min_bytes = data_within(limit_bytes)
-    text = f"the memory limit of {megabytes(limit_bytes)} allows a quota of "
-    text += megabytes(budget_bytes)
+    text = f"{_describe(limit_bytes)} allows a quota of {megabytes(budget_bytes)}"
     if settings.enable_v3:
         min_bytes = max(budget_bytes // MIN_QUOTA_DIVISOR, limit_bytes // MIN_DATA_DIVISOR // 2)
         text += ", which v2 and v3 share"
@@ -93,10 +91,15 @@ def _check_quota(settings: ServerSettings, limit_bytes: int) -> list[LogLine]:
         return []
     fitting_bytes = data_within(limit_bytes) // (2 if settings.enable_v3 else 1)
     text = (
-        f"the memory limit of {megabytes(limit_bytes)} may be reached before the quota; "
-        f"raise the limit, or set --quota-backend-bytes to at most {fitting_bytes}"
+        f"{_describe(limit_bytes)} may be reached before the quota; "
+        f"provide more memory, or set --quota-backend-bytes to at most {fitting_bytes}"
     )
     return [LogLine(logging.WARNING, "etcdmain", text)]
+
+
+def _describe(limit_bytes: int) -> str:
+    name = "machine's memory" if limit_bytes == memory.machine_bytes() else "memory limit"
+    return f"the {name} of {megabytes(limit_bytes)}"
 
 
 def megabytes(size_bytes: int) -> str:

@@ -63,7 +63,7 @@ class SnapshotLoader:
 
         Part of it may be free for reuse. So a high ratio alone does not prove a lack of room.
         """
-        ratio = memory.nearest_limit().ratio if self._replica.settings.memory_limit_bytes else 0
+        ratio = _used_ratio() if self._replica.settings.memory_limit_bytes else 0
         self._max_ratio = max(MAX_MEMORY_RATIO, ratio + MAX_GROWTH_RATIO * (1 - ratio))
 
     def must_free_store(self) -> bool:
@@ -71,7 +71,7 @@ class SnapshotLoader:
         limit_bytes = self._replica.settings.memory_limit_bytes
         return (
             0 < MIN_STORE_RATIO * limit_bytes < self._replica.store.size_bytes
-            and memory.nearest_limit().ratio > self._max_ratio
+            and _used_ratio() > self._max_ratio
         )
 
     async def load(self, meta: SnapshotMeta) -> None:
@@ -100,6 +100,10 @@ class SnapshotLoader:
             ) from error
         _log.info("loaded the snapshot at index %d", meta.index)
         replica.wake()
+
+
+def _used_ratio() -> float:
+    return max(memory.nearest_limit().ratio, memory.machine_ratio())
 
 
 async def warn_without_room(replica: Replica) -> None:

@@ -57,7 +57,7 @@ def test_cgroup_limits_are_compared_with_memory_that_cannot_be_freed(
 ):
     write_cgroups(tmp_path, groups, files)
     assert memory.nearest_limit(str(tmp_path)).ratio == ratio
-    assert memory.available_bytes(str(tmp_path)) == (100 if ratio else None)
+    assert memory.available_bytes(str(tmp_path)) == (100 if ratio else memory.machine_bytes())
 
 
 @pytest.mark.parametrize(
@@ -95,6 +95,11 @@ def test_nearest_limit_compares_usage_with_rlimits(tmp_path, monkeypatch, kind, 
     limits = {kind: 100 * resource.getpagesize()}
     monkeypatch.setattr(resource, "getrlimit", lambda k: (limits.get(k, resource.RLIM_INFINITY), 0))
     assert memory.nearest_limit(str(tmp_path)).ratio == ratio
+
+
+def test_a_limit_above_the_machines_memory_does_not_count(tmp_path):
+    write_cgroups(tmp_path, "0::/", {"memory.max": str(1 << 60), "memory.stat": V2_STAT})
+    assert memory.available_bytes(str(tmp_path)) == memory.machine_bytes()
 
 
 @pytest.mark.parametrize(

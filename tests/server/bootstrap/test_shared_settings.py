@@ -5,7 +5,9 @@ import json
 
 import pytest
 
+from kvraft.lib.program import memory
 from kvraft.server import running_member
+from kvraft.server.bootstrap import sizing
 from kvraft.server.bootstrap.replica_builder import replica_settings
 from kvraft.server.bootstrap.shared_settings import differences, shared_settings
 from kvraft.tools.admin import check
@@ -41,6 +43,18 @@ async def compare(words, report):
 async def test_a_difference_names_both_values(own, theirs, expected):
     found = await compare(own, json.dumps({"settings": values(theirs)}).encode())
     assert [expected in text for text in found] == ([True] if expected else [])
+
+
+@pytest.mark.parametrize(
+    ("limit_gb", "words", "warns"),
+    [(8, "", False), (2, "", True), (8, "--quota-backend-bytes=1000000", True)],
+)
+async def test_unequal_machines_cause_no_warning(monkeypatch, limit_gb, words, warns):
+    """The other member has no quota in its report, whatever its release and its machine."""
+    monkeypatch.setattr(memory, "machine_bytes", lambda: 8 * 10**9)
+    settings, _ = sizing.fit_to_memory(parsed(*words.split()), limit_gb * 10**9)
+    own = shared_settings(replica_settings(settings), settings.v3)
+    assert bool(await compare("", json.dumps({"settings": own}).encode())) is warns
 
 
 @pytest.mark.parametrize(

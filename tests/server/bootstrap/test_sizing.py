@@ -30,9 +30,13 @@ def quotas(settings, v2_bytes=0, v3_bytes=0):
     return quota.v2_bytes(*shared), quota.v3_bytes(*shared, settings.v3.quota_bytes)
 
 
-@pytest.mark.parametrize("flags", [(), ("--enable-v3",)])
-def test_settings_are_unchanged_without_a_limit(flags):
-    assert sizing.fit_to_memory(parsed(*flags), None) == (parsed(*flags), [])
+@pytest.mark.parametrize(
+    ("machine_mb", "name"), [(1000, "machine's memory"), (2000, "memory limit")]
+)
+def test_log_names_the_source_of_the_quota(monkeypatch, machine_mb, name):
+    monkeypatch.setattr(sizing.memory, "machine_bytes", lambda: machine_mb * MB)
+    (line,) = sizing.fit_to_memory(parsed(), 1000 * MB)[1]
+    assert line.text == f"the {name} of 1000 MB allows a quota of 450 MB"
 
 
 @pytest.mark.parametrize("flags", [(), ("--enable-v3",)])

@@ -187,6 +187,16 @@ async def test_keys_stay_while_the_snapshot_fits_into_memory_that_was_freed_earl
     assert MUST_FREE_STORE(loader) is frees
 
 
+async def test_keys_are_freed_if_the_snapshot_does_not_fit_into_the_machine(monkeypatch):
+    monkeypatch.setattr(memory, "nearest_limit", lambda: memory.Usage("", 0, 0))
+    monkeypatch.setattr(memory, "machine_ratio", lambda: 0.9)
+    replica = SimpleNamespace(
+        settings=SimpleNamespace(memory_limit_bytes=1000 * MB),
+        store=SimpleNamespace(size_bytes=400 * MB),
+    )
+    assert MUST_FREE_STORE(snapshot_loader.SnapshotLoader(replica, None, None))
+
+
 async def test_second_snapshot_is_rejected_until_the_first_is_installed(tmp_path, gap, monkeypatch):
     reached, proceed = gap
     monkeypatch.setattr(limits, "SNAPSHOT_RETRY_S", 0)

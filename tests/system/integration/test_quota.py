@@ -12,6 +12,7 @@ import pytest
 
 from jepsen_like.cluster.members import wait_until
 from kvraft import DidNotHappen, SyncClient
+from kvraft.lib.program import memory
 from tests.system.integration.support import (
     Connection,
     kvraftctl,
@@ -45,6 +46,12 @@ def test_member_above_its_new_quota_starts_and_recovers_after_a_delete(one):
         client.delete("/big")
         client.set("/new", "v")
     assert one.call("GET", "/health").status == 200
+
+
+def test_member_without_a_limit_has_a_quota_that_fits_its_machine(one):
+    metrics = start(one).call("GET", "/metrics").body
+    quota_bytes = float(re.search(rb"\nkvraft_db_quota_bytes (\S+)", metrics)[1])
+    assert 0 < quota_bytes < memory.machine_bytes() / 2
 
 
 @pytest.mark.slow

@@ -383,15 +383,15 @@ def test_existing_member_data_overrides_bootstrap_and_proxy_flags(place):
 @pytest.mark.parametrize(
     ("limit_mb", "flags", "severity", "part"),
     [
-        (None, ["--quota-backend-bytes=2000000"], WARNING, "raise --quota-backend-bytes"),
-        (16, [], WARNING, "will be rejected; raise the memory limit"),
+        (1000, ["--quota-backend-bytes=2000000"], WARNING, "raise --quota-backend-bytes"),
+        (16, [], WARNING, "will be rejected; provide more memory"),
         (1000, ["--enable-v3"], OK, "use 0% of the 393 MB"),
     ],
 )
 def test_quota_is_compared_with_the_stored_keys(
     place, monkeypatch, limit_mb, flags, severity, part
 ):
-    monkeypatch.setattr(check.memory, "available_bytes", lambda: limit_mb and limit_mb * 10**6)
+    monkeypatch.setattr(check.memory, "available_bytes", lambda: limit_mb * 10**6)
     place.create_member(Request(Op.SET, b"/large", bytes(2_000_000)))
     assert part in _only_finding(severity, _examine(place, *flags), "The v2 keys use")
 

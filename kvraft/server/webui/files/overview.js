@@ -195,7 +195,9 @@ export function observerItems({ observers, report }, draw) {
 function chart(title, series, format, note, usage) {
   const points = samples.filter((sample) => sample[series] !== undefined);
   const peak = Math.max(...points.map((sample) => sample[series]));
-  const top = (usage ? Math.max(peak, usage.quota || 1.5 * peak) : peak) || 1;
+  // Far below its quota, the series would be a flat line.
+  const quota = usage && 100 * usage.bytes >= usage.quota ? usage.quota : 0;
+  const top = (usage ? Math.max(peak, quota || 1.5 * peak) : peak) || 1;
   const span = Math.max(10, samples.at(-1)?.time - points[0]?.time);
   const x = ({ time }) => (100 - (100 * (samples.at(-1).time - time)) / span).toFixed(1);
   const line = points
@@ -206,8 +208,7 @@ function chart(title, series, format, note, usage) {
     h("path", { d: `M${line}` }),
   ];
   const quotaLine =
-    usage?.quota > 0 &&
-    h("path", { class: "quota", d: `M0,${94 - (80 * usage.quota) / top} H100` });
+    quota > 0 && h("path", { class: "quota", d: `M0,${94 - (80 * quota) / top} H100` });
   const [amount, unit] = points.length ? format(points.at(-1)[series]) : ["–", ""];
   const label = points.length
     ? `${title}: at most ${format(peak).join(" ")} in the last minute`
