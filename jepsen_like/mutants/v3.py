@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Function, SimRuns, define, replaces, wraps
+from jepsen_like.mutants.mutant import Function, OneTest, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH, at
 from kvraft.core.mvcc import errors, snapshot, watch
 from kvraft.core.mvcc.auth import AuthStore
@@ -14,7 +14,7 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import MvccRestorer
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.mvcc.transaction import Transaction
-from kvraft.core.mvcc.watch import NO_WATCH, WatchSession
+from kvraft.core.mvcc.watch import NO_WATCH, WatchHub, WatchSession
 from kvraft.core.replica import membership
 from kvraft.server.feed.reads import SourceReads
 
@@ -111,6 +111,11 @@ def _progress_at_once(original: Function, session: WatchSession, request: Any) -
     if request.progress_request is None:
         return original(session, request)
     return [WatchResponse(header_at(session._hub.revision), NO_WATCH)]
+
+
+@wraps(WatchHub, "__init__")
+def _ignores_the_memory_limit(original: Function, hub: WatchHub, keyspace: Any, _: int) -> None:
+    original(hub, keyspace)
 
 
 # --- snapshots, the quota and permissions ------------------------------------------------
@@ -265,6 +270,16 @@ MUTANTS: Final = (
         "Compacted records still count towards the quota.",
         _frees_nothing,
         SimRuns(FULL, "the store counts"),
+    ),
+    define(
+        "v3 watchers ignore the memory limit",
+        "A member with little memory accepts as many watchers as a large one.",
+        _ignores_the_memory_limit,
+        OneTest(
+            "tests/core/mvcc/test_watch.py::test_a_lower_limit_applies_to_watchers_and_their_keys",
+            "hub.watcher_count",
+            (b"a", 100),
+        ),
     ),
     define(
         "v3 stale permissions",

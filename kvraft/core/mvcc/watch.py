@@ -38,7 +38,8 @@ from kvraft.core.mvcc.messages import (
 )
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
-MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
+# A member has at most this many watchers, or fewer with little memory. Each takes about 0.7 KB.
+MAX_WATCHERS: Final = 100_000
 # The limit on the total size of a member's watched keys: 670 bytes for each of `MAX_WATCHERS`.
 MAX_WATCH_KEY_BYTES: Final = 64 << 20
 # A stream with fewer watchers than this may exceed the two limits above by `FEW_WATCHERS_FACTOR`,
@@ -127,7 +128,7 @@ class WatchHub:
     methods are for sessions, which may call them between two slices of a dispatch.
     """
 
-    def __init__(self, keyspace: Callable[[], KeySpace]) -> None:
+    def __init__(self, keyspace: Callable[[], KeySpace], max_watchers: int = MAX_WATCHERS) -> None:
         """`keyspace` returns the current key space, which a snapshot may replace."""
         self.keyspace = keyspace
         self.revision = keyspace().revision  # the last one that was dispatched
@@ -135,11 +136,12 @@ class WatchHub:
         # watcher may have unread events even though its `is_behind` is false.
         self.is_marking = False
         self.watcher_count = 0
-        # Right after a dispatch, the revisions from `short_from` to `revision` have at most `BATCH`
-        # records, so a watcher can read them within one slice.
-        self.short_from = 0
+        # The revisions from `short_from` to `revision` have at most `BATCH` records, so a watcher
+        # can read them within one slice.
+        self.short_from = self.revision + 1
         # The last read is cached, because watchers of the same keys usually need the same events.
         self.last_read: _Read | None = None
+        self._share = min(1.0, max_watchers / MAX_WATCHERS)  # of both limits
         self._key_bytes = 0
         self._watchers: dict[Interval, dict[Watcher, None]] = {}
         self._intervals = IntervalSet()  # the keys of `_watchers`
@@ -151,7 +153,7 @@ class WatchHub:
 
     def has_room(self, watcher: Watcher, session_watchers: int) -> bool:
         """True if the member's limits allow this watcher in a session of `session_watchers`."""
-        factor = FEW_WATCHERS_FACTOR if session_watchers < FEW_WATCHERS else 1.0
+        factor = self._share * (FEW_WATCHERS_FACTOR if session_watchers < FEW_WATCHERS else 1.0)
         return (
             self.watcher_count < factor * MAX_WATCHERS
             and self._key_bytes + watcher.key_bytes <= factor * MAX_WATCH_KEY_BYTES
@@ -195,6 +197,7 @@ class WatchHub:
         """True if `dispatch` has work. Without watchers, this call advances `revision` itself."""
         if not (self._watchers or self._awaiting_progress or self._late is not None):
             self.revision = self.keyspace().revision
+            self.short_from = self.revision + 1
         return self.revision < self.keyspace().revision or bool(self._abandoned)
 
     def dispatch(self) -> Steps[None]:

@@ -1,7 +1,8 @@
 """Accounts for the memory that a port holds for its clients.
 
-A port has one `BufferPool` for requests and one for responses. Whatever holds such memory, be it a
-connection, a stream or a call, counts it in a `Reservation`, and closes that when it ends:
+A port has a `BufferPool` each for unparsed input, requests and responses. Whatever holds such
+memory, be it a connection, a stream or a call, counts it in a `Reservation`, and closes that when
+it ends:
 
     pool = BufferPool(limit_bytes=100)
     body = Reservation(pool)

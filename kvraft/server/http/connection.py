@@ -50,9 +50,13 @@ if TYPE_CHECKING:
 
 # The request line and the headers together may be as large as Go 1.19 allows.
 MAX_HEAD_BYTES: Final = (1 << 20) + 4096
-# Incomplete headers are also limited to this many fields, because each field takes about 150 bytes
-# of memory beyond its text.
+# A header field takes this much memory beyond its text.
+FIELD_BYTES: Final = 150
+# So incomplete headers are also limited to this many fields.
 MAX_HEADER_FIELDS: Final = 1000
+# While a request is served, its target and headers count toward the port's limit on requests if
+# they take more than this. A browser's take less.
+USUAL_HEAD_BYTES: Final = 4096
 # A body that exceeds `Port.max_body_bytes` by up to this much is still read to its end, so that the
 # connection stays usable. For a larger body, the server responds early and closes the connection.
 MAX_DISCARD_BYTES: Final = 256 << 10
@@ -144,6 +148,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_expects_continue",
         "_fields",
         "_framing_bytes",
+        "_head_memory",
         "_headers_complete",
         "_partial_start",
         "_host",
@@ -167,6 +172,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_target",
         "_budget",
         "_unparsed",
+        "_unparsed_memory",
         "_undelivered_bytes",
         "_unsent_memory",
         "_waiting",
@@ -208,11 +214,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._request_bytes = 0  # received so far
         self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
         self._unparsed: list[bytes] = []  # input that is parsed in slices
+        self._unparsed_memory = Reservation(port.unparsed_buffers)
         self._parsed_bytes = 0  # offset into `_unparsed[0]`
         self._parsing_deferred = False  # parsing resumes in a later loop iteration
 
         # The request being served, and the queue.
         self._active = False  # a request is being served
+        self._head_memory = Reservation(port.request_buffers)  # of that request
         self._waiting: deque[ParsedRequest | bytes] = deque()
         self._waiting_memory = Reservation(port.request_buffers)  # an estimate
         self._serving_queued = False  # `_serve_queued` is running
@@ -263,7 +271,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._set_parser(_NO_PARSER)
         self.on_more_body = None
         self._forget_waiting()
+        self._unparsed_memory.close()
         self._partial_memory.close()
+        self._head_memory.close()
         self._waiting_memory.close()
         self._unsent_memory.close()
         self.port.gone(self)
@@ -342,21 +352,23 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Close the connection if it is past its deadline; called about once a second."""
         timeouts = self.port.timeouts
         is_busy = self._active or bool(self._waiting)
-        unsent_bytes = 0 if is_busy and not self.paused else self.transport.get_write_buffer_size()
+        buffered_bytes = self.transport.get_write_buffer_size()
+        unsent_bytes = 0 if is_busy and not self.paused else buffered_bytes
         undelivered_bytes = unsent_bytes
         if unsent_bytes or self._stage >= Stage.LINGERING:
             undelivered_bytes += send_queue_bytes(self.transport)
         if self.port.counts_as_progress(self._undelivered_bytes, undelivered_bytes):
             self._last_activity_s = now_s
         self._undelivered_bytes = undelivered_bytes
-        self._unsent_memory.resize(unsent_bytes)
+        self._unsent_memory.resize(buffered_bytes)
 
         if undelivered_bytes or self.paused:
             expired = now_s - self._last_activity_s > timeouts.stall_s
         elif self._stage >= Stage.LINGERING:
             expired = now_s - self._last_activity_s > LINGER_TIMEOUT_S
         elif is_busy:
-            return
+            # As in `pause_writing`, which a smaller backlog does not trigger.
+            expired = buffered_bytes > 0 and self.port.response_buffers.is_full()
         elif self._receiving_request or self._partial_start:
             limit_s = (
                 timeouts.request_s
@@ -428,13 +440,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         while self._unparsed and not self._stage:
             if not self._queue_has_room():
                 self._pause_reading()
-                return
+                break
             if budget.full:
                 self._pause_reading()
                 if not self._parsing_deferred:
                     self._parsing_deferred = True
                     budget.later(self._resume_deferred)
-                return
+                break
 
             arrived = self._unparsed[0]
             begin = self._parsed_bytes
@@ -448,6 +460,15 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 budget.spend_on_bytes(len(data))
                 budget.spend(REQUEST_COST_US * data.count(b" HTTP/1."))
             self._feed(data)
+        self._count_unparsed()
+
+    def _count_unparsed(self) -> None:
+        size = sum(map(len, self._unparsed))
+        self._unparsed_memory.resize(size)
+        if size > SMALL_INPUT_BYTES and self.port.unparsed_buffers.is_full():
+            self._unparsed.clear()
+            self._unparsed_memory.resize(0)
+            self._reject_and_close(OVERLOADED)
 
     def _queue_has_room(self) -> bool:
         """Whether the queue has room for more requests."""
@@ -722,6 +743,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._last_activity_s = self.port.now_s
         if self.fields:
             self._forget_request()
+        if self._head_memory.size_bytes:
+            self._head_memory.resize(0)
         if not self._plain:
             # The next request may take the fast path, which does not set these.
             self._head_only = self._http10 = False
@@ -784,7 +807,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self.cors = b""
         self._plain = not (self._close_after_response or self._http10 or self._head_only)
 
-        rejection = self._protocol_error(request)
+        rejection = self._protocol_error(request) or self._count_head(request)
         if rejection is not None:
             self._write(rejection)
             self._close_gracefully()
@@ -807,6 +830,17 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self.body = request.body
         self.body_too_large = request.body_too_large
         self._dispatch(request)
+
+    def _count_head(self, request: ParsedRequest) -> bytes | None:
+        """Count large headers, which a watch keeps; return the error if there is no room."""
+        size = len(request.target)
+        for name, value in request.fields:
+            size += len(name) + len(value) + FIELD_BYTES
+        if size > USUAL_HEAD_BYTES:
+            if self.port.request_buffers.is_full():
+                return OVERLOADED
+            self._head_memory.resize(size)
+        return None
 
     def _dispatch(self, request: ParsedRequest) -> None:
         """Hand a well-formed request to the port's handler."""

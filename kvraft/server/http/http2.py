@@ -78,10 +78,9 @@ from kvraft.server.http.http2_frames import (
 from kvraft.server.http.limits import (
     HEAVY_BYTES,
     LINGER_TIMEOUT_S,
-    MAX_PORT_STREAMS,
     SMALL_INPUT_BYTES,
 )
-from kvraft.server.http.response import NO_GRPC
+from kvraft.server.http.response import NO_GRPC, TOO_MANY_CALLS
 from kvraft.server.http.scheduling import BYTES_PER_US, Share
 from kvraft.server.http.tls_transport import half_close, send_queue_bytes
 
@@ -123,6 +122,10 @@ STREAM_COST_US: Final = 75
 SWEEP_COST_US: Final = 2
 # A usual call's header block is smaller than this. Larger blocks are charged by their size.
 USUAL_BLOCK_BYTES: Final = 300
+# Once a stream has queued this many pieces, further ones are joined up to `JOINED_PIECE_BYTES`.
+# Otherwise a queue of tiny messages would take twice the memory that is counted for it.
+SEPARATE_PIECES: Final = 16
+JOINED_PIECE_BYTES: Final = 1024
 # A gRPC status message is cut to this length, so that it fits into one frame when escaped.
 MAX_MESSAGE_CHARS: Final = 1000
 # `send_away` keeps a younger connection. gRPC clients reconnect at once after GOAWAY, so those that
@@ -152,6 +155,7 @@ def grpc_status(code: int, message: str) -> bytes:
 _STALLED: Final = grpc_status(
     Code.UNAVAILABLE, "kvraft: the client has stopped reading this call's responses"
 )
+_TOO_MANY_CALLS: Final = GRPC_HEADERS + grpc_status(Code.UNAVAILABLE, TOO_MANY_CALLS)
 _ONLY_GRPC: Final = grpc_status(
     Code.INVALID_ARGUMENT, "only gRPC is served over HTTP/2; use HTTP/1.1"
 )
@@ -243,7 +247,14 @@ class Stream(StreamFlow):
                 if self.queue is None:
                     self.queue = deque()
                     self.progress_s = self.connection.port.now_s
-                self.queue.append(piece)
+                queue = self.queue
+                if (
+                    len(queue) >= SEPARATE_PIECES
+                    and len(queue[-1]) + len(piece) <= JOINED_PIECE_BYTES
+                ):
+                    queue[-1] += piece
+                else:
+                    queue.append(piece)
                 self._count_output(len(piece))
         flow.schedule(self)
 
@@ -299,6 +310,7 @@ class Http2Connection(asyncio.Protocol):
         self._final_stream = -1
         self._output_responses = 0  # see `write_if_batch_is_full`
         self._parse_scheduled = False
+        self._unparsed_memory = Reservation(port.unparsed_buffers)
         self._transport_memory = Reservation(port.response_buffers)  # output that is not sent yet
         # `check_deadline` last found this much output waiting for the client. A decrease shows that
         # the client is reading.
@@ -472,6 +484,7 @@ class Http2Connection(asyncio.Protocol):
         flushes, self.writer.is_flush_due = not self.writer.is_flush_due, True
         try:
             is_done = self._parse_frames()
+            self._count_unparsed()
         except ConnectionViolation as violation:
             self._fail(violation.code, str(violation))
             is_done = True
@@ -503,6 +516,15 @@ class Http2Connection(asyncio.Protocol):
             budget.spend(FRAME_COST_US + frame.size // BYTES_PER_US)
             self._on_frame(frame)
         return True
+
+    def _count_unparsed(self) -> None:
+        size = self.reader.buffered_bytes()
+        if size != self._unparsed_memory.size_bytes:
+            self._unparsed_memory.resize(size)
+            if size > SMALL_INPUT_BYTES and self.port.unparsed_buffers.is_full():
+                raise ConnectionViolation(
+                    ENHANCE_YOUR_CALM, "the server has too much input waiting"
+                )
 
     def _on_frame(self, frame: Frame) -> None:
         kind = frame.kind
@@ -599,15 +621,20 @@ class Http2Connection(asyncio.Protocol):
     def _open_stream(self, stream: Stream, ended: bool) -> None:
         headers, open_call = stream.headers, self.port.open_call
         self._active_s = self.port.now_s
-        is_full = self.exceeds(self.port.stream_count, MAX_PORT_STREAMS - 1)
+        is_grpc = headers.get(b"content-type", b"")[:17] in _GRPC_TYPES
+        is_full = self.exceeds(self.port.stream_count, self.port.max_calls - 1)
         if is_full or len(self._streams) >= MAX_STREAMS or self._final_stream >= 0:
             self._count_reset()
-            self.writer.send_reset(stream.id, REFUSED_STREAM)
+            # A reset names no cause, but lets a client repeat the call on another connection.
+            has_status = is_full and is_grpc and self._final_stream < 0
+            if has_status:
+                self.writer.send_block(stream.id, _TOO_MANY_CALLS, END_STREAM)
+            if not (has_status and ended):
+                self.writer.send_reset(stream.id, NO_ERROR if has_status else REFUSED_STREAM)
             return
         self._streams[stream.id] = stream
         self.port.stream_count += 1
         stream.input_ended = ended
-        is_grpc = headers.get(b"content-type", b"")[:17] in _GRPC_TYPES
         # On a relayed connection, a plain request would bypass the rules of the proxy.
         open_request = self.port.open_request if not is_grpc and self.preface == PREFACE else None
         if not (headers.get(b":method") and headers.get(b":path")):
@@ -737,6 +764,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _stop_serving(self) -> None:
         self.reader.close()
+        self._unparsed_memory.close()
         self.writer.close()
         self._in_slices(iter(list(self._streams.values())), self._close_stream, 0)
 

@@ -61,7 +61,7 @@ class StreamFlow:
 
     @abstractmethod
     def on_dequeued(self, size: int) -> None:
-        """Called when `size` queued bytes have been sent; `queue` is None if it is now empty."""
+        """Called after a frame that has freed `size` bytes; `queue` is None if it is now empty."""
 
 
 class FlowControl:
@@ -190,7 +190,7 @@ class FlowControl:
             self.schedule(stream)
         else:
             stream.queue = None
-        stream.on_dequeued(size)
+        stream.on_dequeued(0 if stream.sent_bytes else len(piece))
 
     def _send_frame(self, stream: StreamFlow, data: bytes | memoryview) -> None:
         self._writer.send_data(stream.id, data)

@@ -130,6 +130,10 @@ class FrameReader:
         """Append input. The caller limits it, by not reading while frames wait."""
         self._input += data
 
+    def buffered_bytes(self) -> int:
+        """Return the size of the input that is still in memory."""
+        return len(self._input)
+
     def has_frame(self) -> bool:
         """Whether the next frame is complete."""
         if not self.preface and not self._read_preface():

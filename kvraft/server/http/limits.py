@@ -3,13 +3,14 @@
 from typing import Final
 
 # This limits the total size of a port's requests that are incomplete or wait to be served. With a
-# memory limit, `bootstrap.sizing` may lower this limit and the next.
+# memory limit, `bootstrap.sizing` may lower this limit and the next two.
 MAX_BUFFERED_BODY_BYTES: Final = 512 << 20
 # This limits the memory of a port's responses: output that slow clients have not read yet, and
 # large responses that are still being encoded.
 MAX_UNSENT_BYTES: Final = 512 << 20
-# This limits a port's HTTP/2 streams, including streams that only wait for the client to read.
-MAX_PORT_STREAMS: Final = 65536
+# This limits a port's v3 calls, and its HTTP/2 streams, including streams that only wait for the
+# client to read.
+MAX_CALLS: Final = 65536
 # An HTTP/2 connection or a v3 response that buffers more than this is heavy. The last fifth of the
 # port's limits is kept for clients that are not heavy. The largest request (10 MiB) is not heavy.
 HEAVY_BYTES: Final = 16 << 20

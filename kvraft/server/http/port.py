@@ -25,7 +25,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD, ConnectionSlots
 from kvraft.server.http.buffers import BufferPool
 from kvraft.server.http.connection import HttpConnection
-from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS, MAX_UNSENT_BYTES
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_CALLS, MAX_UNSENT_BYTES
 from kvraft.server.http.paused import PausedConnection
 from kvraft.server.http.scheduling import LoopBudget, Outbox
 
@@ -90,6 +90,10 @@ class Port(ConnectionSlots[PortConnection]):
         self.outbox = Outbox(loop)
         self.request_buffers = BufferPool(MAX_BUFFERED_BODY_BYTES)
         self.response_buffers = BufferPool(MAX_UNSENT_BYTES)
+        # This counts input that has been read, but waits to be parsed. Each connection has at most
+        # one read of it. It has a pool of its own, because a full one ends whole connections.
+        self.unparsed_buffers = BufferPool(MAX_BUFFERED_BODY_BYTES)
+        self.max_calls = MAX_CALLS
         self.stream_count = 0  # open HTTP/2 streams
         self.draining = False
         self.aborted = False
@@ -108,10 +112,14 @@ class Port(ConnectionSlots[PortConnection]):
         """The size of the responses to clients that do not keep up."""
         return self.response_buffers.used_bytes
 
-    def limit_buffers(self, request_bytes: int, response_bytes: int) -> None:
-        """Replace the default limits of `buffered_bytes` and `unsent_bytes`."""
-        self.request_buffers.limit_bytes = request_bytes
+    def limit_memory(
+        self, request_bytes: int, response_bytes: int, calls: int, connections: int
+    ) -> None:
+        """Replace the default limits, before the port serves."""
+        self.request_buffers.limit_bytes = self.unparsed_buffers.limit_bytes = request_bytes
         self.response_buffers.limit_bytes = response_bytes
+        self.max_calls = calls
+        self.max_connections = min(self.max_connections, connections)
 
     def connection(self) -> HttpConnection:
         """Create the protocol of a new connection: the factory for `listen`."""
@@ -160,7 +168,7 @@ class Port(ConnectionSlots[PortConnection]):
         return (
             self.request_buffers.is_under_pressure()
             or self.response_buffers.is_under_pressure()
-            or self.stream_count > PRESSURE_THRESHOLD * MAX_PORT_STREAMS
+            or self.stream_count > PRESSURE_THRESHOLD * self.max_calls
         )
 
     def _describe_load(self) -> str:

@@ -24,6 +24,10 @@ STATUS_TEXT[413] = b"Request Entity Too Large"  # Go's phrase
 V3_PREFIXES: Final = (b"/v3/", b"/v3beta/")  # of the JSON gateway
 # Under this prefix the JSON gateway rejects writes. Read-only proxies and the web UI use it.
 V3_READ_ONLY_PREFIX: Final = b"/v3readonly/"
+TOO_MANY_CALLS: Final = (
+    "kvraft: the server has too many open calls, so this one was not executed; "
+    "close other calls, or give the server more memory"
+)
 NO_GRPC: Final = (
     "kvraft: the v3 API is not enabled here; start all members, proxies and observers with "
     "--enable-v3"

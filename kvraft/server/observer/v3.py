@@ -44,7 +44,7 @@ from kvraft.server.v3.api import V3Api
 from kvraft.server.v3.backend import complete
 from kvraft.server.v3.call import Call, Handler, Plan, RequestStream, untyped
 from kvraft.server.v3.gateway import BINARY_REQUEST, BINARY_RESPONSE
-from kvraft.server.v3.kv import MAX_PIPELINED_RENEWALS
+from kvraft.server.v3.kv import MAX_PIPELINED_RENEWALS, pipeline_depth
 from kvraft.server.v3.messages import CampaignRequest
 from kvraft.server.v3.read_only import is_read
 from kvraft.server.v3.routes import ReadServices, Route
@@ -67,6 +67,8 @@ MAX_RENEWAL_DIALS: Final = 8
 # After this time without a response, a renewal is also sent to the next member. The time is 25% of
 # the default minimum TTL.
 RENEWAL_FAILOVER_S: Final = 0.5
+# A renewal that is being forwarded takes this much memory, mostly for its task.
+FORWARDED_RENEWAL_BYTES: Final = 3000
 
 _RENEWAL_PATH: Final = "lease/keepalive"
 _NO_RESPONSE: Final = Status(Code.UNAVAILABLE, causes.CONNECTION_LOST)
@@ -376,8 +378,10 @@ async def _serve_each(
     """Forward the requests of LeaseKeepAlive as unary calls, several at a time."""
     while True:
         requests: list[Request] = []
-        while len(requests) < MAX_PIPELINED_RENEWALS and (request := stream.poll()) is not None:
+        depth = pipeline_depth(call)
+        while len(requests) < depth and (request := stream.poll()) is not None:
             requests.append(request)
+        call.hold(FORWARDED_RENEWAL_BYTES * len(requests))
         if requests:
             for response in await asyncio.gather(*[serve(each, call) for each in requests]):
                 await call.send(response)

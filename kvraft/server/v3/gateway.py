@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
 from kvraft.core.mvcc.messages import RangeRequest, TxnRequest
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
@@ -19,6 +19,7 @@ from kvraft.lib.http.guards import web_ui_stream_headers
 from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address
 from kvraft.server.http.buffers import Reservation
+from kvraft.server.http.limits import SMALL_INPUT_BYTES
 from kvraft.server.http.response import JSON, STATUS_TEXT
 from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
@@ -42,6 +43,8 @@ LONG_TXN_OBJECTS: Final = 1000
 # A unary call's JSON body is decoded in slices if it is larger than this. A body of this size takes
 # 4 ms if it is full of escape sequences.
 LONG_BODY_BYTES: Final = 512 << 10
+# A decoded request that waits behind others of its body takes this much, apart from its strings.
+QUEUED_REQUEST_BYTES: Final = 200
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message
 BINARY_RESPONSE: Final = b"application/x-kvraft-grpc"  # in Accept: length-prefixed messages
@@ -155,9 +158,12 @@ class GatewayCall(Call):
         if not (requests or self._has_request) and self.input_ended:
             requests = [self.method.request()]
         if requests:
+            size = memory_of(requests[0], len(body)) + QUEUED_REQUEST_BYTES * (len(requests) - 1)
+            if size > SMALL_INPUT_BYTES and self.backend.port.request_buffers.is_full():
+                raise RpcError(*TOO_MANY_REQUESTS)
             self._has_request = True
             self._requests.extend(requests)
-            self._request_memory.resize(memory_of(requests[0], len(body)))
+            self._request_memory.resize(size)
 
     def _decode(self, body: bytes) -> tuple[Sequence[Message | LongRequest], bytes]:
         """Return the complete requests, and the rest of an open body."""

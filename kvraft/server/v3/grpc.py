@@ -13,10 +13,11 @@ from kvraft.server.api.access import client_address, common_name
 from kvraft.server.http.http2 import GRPC_HEADERS, Stream, grpc_status
 from kvraft.server.http.http2_frames import PREFACE, READ_ONLY_PREFACE
 from kvraft.server.v3.backend import Backend, message_prefix
-from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
+from kvraft.server.v3.call import MAX_FIELD_BYTES, Call, LongRequest, Method, memory_of
 from kvraft.server.v3.compression import decompress
 
 # A stream's next response waits while more than this many bytes of earlier responses are queued.
+# While the port's responses exceed their limit, it waits for all of them.
 MAX_QUEUED_BYTES: Final = 16 << 10
 
 _PREFIX_BYTES: Final = 5  # a compression flag and a length
@@ -67,7 +68,7 @@ class GrpcCall(Call):
         self.share = stream.connection.share
         self._stream = stream
         self._path = headers[b":path"]
-        self._encoding = headers.get(b"grpc-encoding", b"")
+        self._encoding = headers.get(b"grpc-encoding", b"")[:MAX_FIELD_BYTES]
         # This much memory is reserved for the decoded request, until the method polls for the next
         # one or the call ends.
         self._request_bytes = 0
@@ -179,10 +180,10 @@ class GrpcCall(Call):
         self._consume(size)
         if is_compressed:
             data = decompress(self._encoding, data, self.backend.max_message_bytes)
-            if not self._stream.has_room_for(len(data)):
-                raise RpcError(*TOO_MANY_REQUESTS)
         request = self._decode_binary(data)
         if memory := memory_of(request, len(data)):
+            if not self._stream.has_room_for(memory):
+                raise RpcError(*TOO_MANY_REQUESTS)
             self._request_bytes = memory
             self._stream.count_input(memory)
         return request
@@ -205,7 +206,10 @@ class GrpcCall(Call):
         self._stream.write(pieces)
 
     def is_blocked(self) -> bool:
-        return self._stream.queue_memory.size_bytes > MAX_QUEUED_BYTES
+        size = self._stream.queue_memory.size_bytes
+        return size > MAX_QUEUED_BYTES or (
+            size > 0 and self.backend.port.response_buffers.is_full()
+        )
 
     def _send_status(self, error: RpcError | None) -> None:
         status = _OK if error is None else grpc_status(error.code, error.message)

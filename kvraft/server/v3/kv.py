@@ -43,6 +43,7 @@ from kvraft.server.v3.member_backend import MemberBackend
 # uses the same limit for the renewals that it forwards.
 MAX_PIPELINED_RENEWALS: Final = 256
 RENEWAL_COST_US: Final = 2  # of forwarding one renewal
+RENEWAL_BYTES: Final = 200  # its ID and its response, until that is encoded
 # A renewal that arrives at least this long after the stream's last response counts as periodic, and
 # so as not urgent. A busy member may delay it until the next tick, to batch it with others.
 PERIODIC_RENEWAL_S: Final = 0.5
@@ -57,6 +58,11 @@ TRIM_POLL_S: Final = 0.02
 MIN_TTL_ELECTIONS: Final = 1.5
 
 _TIMED_OUT: Final = Unavailable(errors.TIMED_OUT.message, definite=False)
+
+
+def pipeline_depth(call: Call) -> int:
+    """Return how many renewals a stream may take now. Its method counts them with `Call.hold`."""
+    return 1 if call.backend.port.response_buffers.is_under_pressure() else MAX_PIPELINED_RENEWALS
 
 
 class KvReads:
@@ -238,18 +244,19 @@ class KvWrites:
         self, requests: RequestStream[LeaseRef], call: Call
     ) -> tuple[list[int], Status | None]:
         """Take the requests that have arrived, up to an invalid one or the iteration's budget."""
-        budget = self._backend.port.budget
+        budget, depth = self._backend.port.budget, pipeline_depth(call)
         lease_ids: list[int] = []
         rejection: Status | None = None
         try:
             while (request := requests.poll()) is not None:
                 lease_ids.append(request.id)
-                lease_ids += call.take_lease_ids(MAX_PIPELINED_RENEWALS - len(lease_ids))
-                if budget.full or len(lease_ids) == MAX_PIPELINED_RENEWALS:
+                lease_ids += call.take_lease_ids(depth - len(lease_ids))
+                if budget.full or len(lease_ids) == depth:
                     break
         except RpcError as error:
             rejection = Status(error.code, error.message)
         budget.spend(RENEWAL_COST_US * len(lease_ids))
+        call.hold(RENEWAL_BYTES * len(lease_ids))
         return lease_ids, rejection
 
     def _responses(self, lease_ids: list[int], ttls_s: Sequence[int]) -> list[Message]:

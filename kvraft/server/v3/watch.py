@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from kvraft.server.v3.call import Call, RequestStream
 
 AUTHORIZE_COST_US: Final = 10  # of one watcher
+# The limit on watchers follows from the port's limit on calls, and so from the memory limit.
+WATCHERS_PER_CALL: Final = 3
 
 # etcd gives these errors as the reason of a rejection, in the format of Go's gRPC library.
 _DENIED: Final = f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_DENIED.message}"
@@ -36,8 +38,9 @@ _INVALID_TOKEN: Final = f"rpc error: code = Unauthenticated desc = {errors.INVAL
 class _Sender:
     """Sends the new events of an idle stream without resuming its task, which costs more."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: Call, notification_round: int) -> None:
         self._call = call
+        self.notification_round = notification_round  # the last one that the stream has sent
         # The permissions of the stream's watchers were last checked at this auth revision.
         self.auth_revision = call.backend.store.auth.revision
         self.idle_session: WatchSession | None = None  # while the task waits for work
@@ -143,7 +146,9 @@ class WatchService:
         """Open a session. `wake_all` calls `wake`, and the hub calls `on_work`."""
         backend = self._backend
         if self._hub is None:
-            self._hub = WatchHub(lambda: backend.store.keyspace)
+            self._hub = WatchHub(
+                lambda: backend.store.keyspace, WATCHERS_PER_CALL * backend.port.max_calls
+            )
         session = WatchSession(self._hub, on_work, backend.max_message_bytes)
         self._sessions[session] = wake
         try:
@@ -158,32 +163,51 @@ class WatchService:
 
         It runs until the call ends, also after the client's last request. Raises RpcError.
         """
-        backend, notified = self._backend, self._notification_round
-        sender = _Sender(call)
+        sender = _Sender(call, self._notification_round)
         with self._session(call.wake, sender.on_work) as session:
-            while True:
-                await backend.wait_for_turn(call.share)
-                request = requests.poll()
-                responses = [] if request is None else await self._handle(call, session, request)
-                if session.has_work():
-                    steps = session.next_responses()
-                    responses += await backend.run(steps, call.share, is_bulk=False)
-                elif notified != self._notification_round:
-                    notified = self._notification_round
-                    responses += session.progress_notifications()
-                elif request is None and sender.is_authorized():
-                    sender.idle_session = session
-                    try:
-                        await call.wait()
-                    finally:
-                        sender.idle_session = None
-                    responses, sender.unsent = sender.unsent, []
-                    await call.wait_until_unblocked()
-                while not sender.is_authorized():
-                    sender.auth_revision = backend.store.auth.revision
-                    await backend.run(self._reauthorize(session, call.caller), is_bulk=False)
-                for response in responses:
-                    await call.send(response)
+            try:
+                while True:
+                    await self._serve_round(requests, call, session, sender)
+            finally:
+                sender.idle_session = None  # the session refers to the sender
+
+    async def _serve_round(
+        self,
+        requests: RequestStream[WatchRequest],
+        call: Call,
+        session: WatchSession,
+        sender: _Sender,
+    ) -> None:
+        """Send the next responses. They are freed on return, so a waiting stream keeps none."""
+        backend = self._backend
+        if call.is_blocked():
+            await call.wait_until_unblocked()
+        if backend.port.budget.full:
+            await backend.wait_for_turn(call.share)
+        request = requests.poll()
+        responses = [] if request is None else await self._handle(call, session, request)
+        if session.has_work():
+            responses += await backend.run(self._read(call, session), call.share, is_bulk=False)
+        elif sender.notification_round != self._notification_round:
+            sender.notification_round = self._notification_round
+            responses += session.progress_notifications()
+        elif request is None and sender.is_authorized():
+            sender.idle_session = session
+            await call.wait()
+            sender.idle_session = None
+            responses, sender.unsent = sender.unsent, []
+            await call.wait_until_unblocked()
+        while not sender.is_authorized():
+            sender.auth_revision = backend.store.auth.revision
+            await backend.run(self._reauthorize(session, call.caller), is_bulk=False)
+        if responses:
+            await call.send_events(responses)
+
+    def _read(self, call: Call, session: WatchSession) -> Steps[list[WatchResponse]]:
+        """A job queues after its first slice, so a read that may be long collects nothing in it."""
+        if not session.has_short_work() and self._backend.would_queue_long_job(call.share, False):
+            yield
+        return (yield from session.next_responses())
 
     async def _handle(
         self, call: Call, session: WatchSession, request: WatchRequest

@@ -138,6 +138,18 @@ def test_the_watchers_of_a_closed_stream_are_removed_in_slices(watched: Watched)
     assert (watched.hub.watcher_count, watched.responses()) == (0, [])
 
 
+@pytest.mark.parametrize(
+    ("key", "accepted"), [(b"a", 100), (b"a" * 20_000, 4)], ids=["short", "long"]
+)
+def test_a_lower_limit_applies_to_watchers_and_their_keys(key: bytes, accepted: int) -> None:
+    store = MvccStore()
+    hub = WatchHub(lambda: store.keyspace, 100)
+    session = WatchSession(hub, lambda: None, 1 << 20)
+    for _ in range(200):
+        session.handle(m.WatchRequest(m.WatchCreateRequest(key)))
+    assert hub.watcher_count == accepted
+
+
 def test_stream_with_few_watchers_may_exceed_the_members_watcher_limit(watched: Watched) -> None:
     watched.hub.watcher_count += MAX_WATCHERS
     rejected = [watched.create(b"a").canceled for _ in range(FEW_WATCHERS + 1)]

@@ -7,11 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvraft.core.mvcc.watch import MAX_WATCHERS
 from kvraft.core.replica import quota
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.server.bootstrap import sizing
 from kvraft.server.bootstrap.replica_builder import raft_settings, replica_settings
 from kvraft.server.bootstrap.settings import MemoryLimits
+from kvraft.server.v3.watch import WATCHERS_PER_CALL
 from tests.server.bootstrap.helpers import parsed
 
 MB, MIB, GIB = 10**6, 1 << 20, 1 << 30
@@ -116,3 +118,17 @@ def test_memory_formula_and_default_quotas_match_the_manual():
         settings = fitted(int(number) * (GIB if unit == "G" else MIB), "--enable-v3")
         assert settings.quota_bytes // MB == int(shared)
         assert settings.min_quota_bytes // MB == int(least)
+
+
+def test_limits_on_clients_match_the_manual():
+    rows = re.findall(r"\| (\d+) ([MG])iB((?: \| [\d,]+){4}) \|", MANUAL.read_text())
+    assert rows
+    for number, unit, cells in rows:
+        limit_bytes, plain = int(number) * (GIB if unit == "G" else MIB), parsed()
+        secure = plain._replace(listen_client_urls=("https://127.0.0.1:2379",))
+        limits, tls = (
+            sizing.fit_to_memory(each, limit_bytes)[0].memory for each in (plain, secure)
+        )
+        watchers = min(MAX_WATCHERS, WATCHERS_PER_CALL * limits.calls)
+        expected = limits.connections, tls.connections, limits.calls, watchers
+        assert cells == "".join(f" | {count:,}" for count in expected)

@@ -12,8 +12,9 @@ from kvraft.lib.http.guards import Guards
 from kvraft.server.http import http2, http2_flow
 from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.header_blocks import MAX_HEADER_BYTES
-from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS, MAX_UNSENT_BYTES
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_CALLS, MAX_UNSENT_BYTES
 from kvraft.server.http.port import Port
+from kvraft.server.http.response import TOO_MANY_CALLS
 from tests.server.api.wire import FakeLoop
 from tests.server.http.frames import (
     Client,
@@ -76,6 +77,7 @@ def connected(*opening):
     client.hang_up()
     loop.run()
     assert not any((port.buffered_bytes, port.unsent_bytes, port.stream_count, port.connections))
+    assert port.unparsed_buffers.used_bytes == 0
     assert not any(call.stream.is_open or call.stream.handler for call in calls.values())
 
 
@@ -281,7 +283,7 @@ def test_a_negative_window_holds_back_data_and_trailers(client):
         ACK,
         *data(1, b"b" * 4),
     ]
-    assert client.port.unsent_bytes == 6
+    assert client.port.unsent_bytes == 12, "a piece counts until all of it has been sent"
     assert client.send(initial_window(99)) == [ACK, *data(1, b"b" * 6), trailers(1)]
 
 
@@ -339,14 +341,34 @@ def test_last_fifth_of_the_port_limits_is_reserved_for_light_clients(
     client, percent, streams, has_room
 ):
     client.send(*(headers(3 + 2 * n) for n in range(streams)))
-    port, others = client.port, MAX_PORT_STREAMS * percent // 100
+    port, others = client.port, MAX_CALLS * percent // 100
     port.stream_count += others
     port.request_buffers.used_bytes += MAX_BUFFERED_BODY_BYTES * percent // 100
-    rejections = [reset(999, h2.REFUSED_STREAM), reset(1, h2.ENHANCE_YOUR_CALM)]
+    status = {":status": "200", "content-type": "application/grpc", "grpc-status": "14"}
+    refusal = trailers(999)._replace(payload=status | {"grpc-message": TOO_MANY_CALLS})
+    rejections = [refusal, reset(999, h2.NO_ERROR), reset(1, h2.ENHANCE_YOUR_CALM)]
     received = client.send(*data(3, b"small"), headers(999), *data(1, bytes(3000)))
     assert (received, client.calls[3].input) == ([] if has_room else rejections, b"small")
     port.stream_count -= others
     port.request_buffers.used_bytes -= MAX_BUFFERED_BODY_BYTES * percent // 100
+
+
+def test_tiny_pieces_are_joined_in_a_long_queue(client):
+    stream, pieces = client.calls[1].stream, [b"%04d" % number for number in range(1000)]
+    client.send(initial_window(0))
+    stream.write(pieces)
+    assert len(stream.queue) < http2.SEPARATE_PIECES + 5
+    received = client.send(window_update(1, 4000))
+    assert b"".join(frame.payload for frame in received) == b"".join(pieces)
+    assert client.port.unsent_bytes == 0
+
+
+def test_unparsed_input_is_limited_unless_it_is_small(client):
+    client.port.unparsed_buffers.limit_bytes = 1000
+    frame = bytes(data(1, bytes(5000))[0])
+    assert client.send(frame) == client.send(frame[:2000]) == []
+    assert client.port.unparsed_buffers.used_bytes == 2000
+    assert error_of(client, client.send(frame[2000:3000])) == h2.ENHANCE_YOUR_CALM
 
 
 @pytest.mark.parametrize("action", ["sweep", "close"])

@@ -7,6 +7,7 @@ import pytest
 from kvraft.lib import limits as shared_limits
 from kvraft.lib.http import slots
 from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS, connection_cap
+from kvraft.server.http.scheduling import TURN_US
 from tests.support.raw_http import FORM_TYPE, get, parse_responses, put, request
 
 KEY = b"/v2/keys/a"
@@ -130,6 +131,39 @@ def test_headers_count_toward_the_request_buffer_limit(wire):
     assert second.take().startswith(b"HTTP/1.1 503 ")
     first.hang_up()
     assert wire.port.buffered_bytes == 0
+
+
+def test_large_headers_count_while_their_request_waits(wire):
+    wire.port.request_buffers.limit_bytes = 5000
+    first, second, usual = (wire.client() for _ in range(3))
+    for client in (first, second):
+        client.send(get(KEY + b"?wait=true", b"Connection: close", b"X: " + b"x" * 6000))
+    assert second.take().startswith(b"HTTP/1.1 503 ")
+    assert usual.request(get(KEY, b"Connection: close")).status == 404
+    wire.client().request(put(KEY, b"value=1"))
+    wire.loop.run()
+    assert (parse_responses(first.take())[0].status, wire.port.buffered_bytes) == (200, 0)
+
+
+def test_unparsed_input_is_limited_unless_it_is_small(wire):
+    wire.port.unparsed_buffers.limit_bytes = 100_000
+    clients = [wire.client() for _ in range(3)]
+    wire.port.budget.spend(TURN_US + 1)
+    for client, size in zip(clients, (90_000, 90_000, 10), strict=True):
+        client.connection.data_received(put(KEY, b"value=" + b"v" * size))
+    wire.loop.run()
+    assert [client.take()[9:11] for client in clients] == [b"20", b"50", b"20"]
+    assert wire.port.unparsed_buffers.used_bytes == 0
+
+
+def test_unread_events_count_before_the_transport_pauses(wire, client):
+    wire.port.response_buffers.limit_bytes = 5000
+    wire.port.start()
+    client.send(get(KEY + b"?wait=true&stream=true"))
+    for unsent, aborted in ((4000, False), (6000, True)):
+        client.transport.unsent = unsent
+        wire.loop.advance(1.1)
+        assert client.transport.aborted is aborted
 
 
 def test_pipelined_requests_are_limited_in_bytes(wire, monkeypatch):

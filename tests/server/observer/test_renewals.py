@@ -8,6 +8,7 @@ import pytest
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import ANONYMOUS, Caller, LeaseRef
+from kvraft.server.http.buffers import BufferPool
 from kvraft.server.observer.v3 import CallForwarder, ForwardedCall, _serve_each
 
 pytestmark = pytest.mark.asyncio
@@ -124,5 +125,7 @@ async def test_responses_keep_the_order_of_their_stream():
         responses.append(response)
 
     stream = SimpleNamespace(poll=lambda: next(pending, None))
-    await _serve_each(forward, stream, SimpleNamespace(send=send, input_ended=True))
+    backend = SimpleNamespace(port=SimpleNamespace(response_buffers=BufferPool(1)))
+    call = SimpleNamespace(send=send, input_ended=True, backend=backend, hold=lambda _: None)
+    await _serve_each(forward, stream, call)
     assert responses == list(range(20))

@@ -223,6 +223,13 @@ async def test_waiting_request_counts_toward_buffered_bytes(server):
     await until(lambda: server.backend.call_count and server.port.buffered_bytes == len(body))
 
 
+async def test_full_request_buffers_reject_a_body_of_many_requests(server):
+    client = server.connect(Client)
+    server.port.request_buffers.limit_bytes = -1
+    sent = [post(b"lease/keepalive", b'{"ID":1}' * count) for count in (100, 2)]
+    assert [each.status for each in await client.responses(b"".join(sent))] == [429, 200]
+
+
 async def test_a_watch_takes_requests_while_its_body_is_open(server):
     watcher = server.connect(Client)
     await watcher.watch(open_body(b"watch", b'{"create_request":{"key":"aw=="}}\n{"cancel_re'))

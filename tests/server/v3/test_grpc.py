@@ -1,8 +1,10 @@
 """gRPC calls of a real member, frame by frame."""
 
 import asyncio
+import gc
 import gzip
 import zlib
+from contextlib import closing
 from random import Random
 
 import pytest
@@ -15,10 +17,11 @@ from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.server.http import http2
 from kvraft.server.http import http2_frames as h2
 from kvraft.server.http.buffers import Reservation
-from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_CALLS, MAX_UNSENT_BYTES
+from kvraft.server.http.response import TOO_MANY_CALLS
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_US, Share
 from kvraft.server.v3.backend import MAX_LONG_JOBS
-from kvraft.server.v3.call import MAX_CALLS, RECORD_BYTES
+from kvraft.server.v3.call import RECORD_BYTES
 from kvraft.server.v3.messages import (
     CampaignRequest,
     HealthRequest,
@@ -324,7 +327,8 @@ async def test_call_and_response_buffer_limits_reject_calls(server):
     client = server.connect(Client)
     await client.put(bytes(50_000))
     server.backend.call_count += MAX_CALLS
-    assert await client.status(client.open(RANGE, GET)) == errors.TOO_MANY_REQUESTS
+    assert await client.status(client.open(RANGE, GET)) == (8, TOO_MANY_CALLS)
+    assert await client.status(client.open(WATCH, CREATE)) == (14, TOO_MANY_CALLS)
     server.backend.call_count -= MAX_CALLS
     server.port.response_buffers.used_bytes += MAX_UNSENT_BYTES + 1
     assert await client.status(client.open(RANGE, GET)) == errors.UNREAD_RESPONSES
@@ -415,6 +419,44 @@ async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connecti
     assert await other.status(other.open(RANGE, GET)) == OK
     slots.release()
     assert [await flood.status(stream) for stream in streams] == [OK] * len(streams)
+
+
+@pytest.mark.ci
+async def test_a_watcher_holds_no_events_while_it_queues_or_waits_for_its_client(server):
+    client = server.connect(Client)
+    for _ in range(5):
+        await put_keys(client, 120)
+    slots = client.protocol.share.long_jobs.of(is_bulk=False)
+    for _ in range(SHARE_LONG_JOBS):
+        await slots.acquire()
+    client.send_only(frames.initial_window(0))
+
+    def count_events():
+        return sum(type(each) is mvcc.Event for each in gc.get_objects())
+
+    before = count_events()
+    client.open(WATCH, framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k", b"l", 1))))
+    await until(lambda: slots._waiters)
+    assert count_events() == before
+    slots.release()
+    await until(lambda: client.protocol.held_bytes > 5000)
+    assert count_events() == before
+
+
+@pytest.mark.ci
+async def test_full_buffers_admit_only_small_requests_responses_and_batches(server):
+    client, port = server.connect(Client), server.port
+    await client.put(bytes(5000))
+    with closing(Reservation(port.request_buffers)) as others:
+        others.add(MAX_BUFFERED_BODY_BYTES + 1)
+        assert await client.status(client.open(TXN, txn_of_ranges(1))) == OK
+        assert await client.status(client.open(TXN, txn_of_ranges(50))) == errors.TOO_MANY_REQUESTS
+    with closing(Reservation(port.response_buffers)) as others:
+        others.add(MAX_UNSENT_BYTES + 1)
+        assert await client.status(client.open(RANGE, GET)) == errors.UNREAD_RESPONSES
+        renewals = client.open(KEEP_ALIVE, framed(mvcc.LeaseRef(1)) * 3)
+        assert await client.status(renewals) == OK
+        assert len(client.payloads(renewals, h2.DATA)) == 3
 
 
 @pytest.mark.ci
