@@ -5,7 +5,7 @@ from typing import Final
 
 from jepsen_like.mutants.mutant import Function, OneTest, define, replaces, wraps
 from kvraft.core.store.event import Event
-from kvraft.server.api import params
+from kvraft.server.api import keys, params
 from kvraft.server.api.access import AccessControl, NeededPermission
 from kvraft.server.v3 import unknown_fields
 
@@ -69,6 +69,11 @@ def _comparison_needs_no_read(original: Function, *args: object) -> NeededPermis
 @replaces(unknown_fields, "check_unknown_field")
 def _unknown_fields_ignored(*_: object) -> None:
     pass
+
+
+@replaces(keys, "_would_empty_file")
+def _dir_ignored(request: object) -> bool:
+    return False
 
 
 MUTANTS: Final = (
@@ -139,5 +144,9 @@ MUTANTS: Final = (
             "test_a_transaction_does_not_lose_its_misspelled_condition",
             "DID NOT RAISE", ("Compare",),
         ),
+    ),
+    define(
+        "directory update empties a file", "An update with `dir=true` empties a file.",
+        _dir_ignored, OneTest(_WRITES + "test_an_update_of_a_directory_empties_no_file", "104"),
     ),
 )  # fmt: skip

@@ -149,6 +149,23 @@ def test_a_condition_that_cannot_be_read_is_rejected(body, content_type):
         assert outcome(method, b"value=new&prevValue=ann", body, content_type) == (0, value)
 
 
+def test_an_update_of_a_directory_empties_no_file():
+    for query in (b"dir=true&prevExist=true", b"dir=true&prevIndex=4"):
+        assert outcome(b"PUT", query, b"ttl=60") == (104, b"ann")
+        assert outcome(b"PUT", query, b"ttl=60&refresh=true") == (0, b"ann")
+        assert outcome(b"PUT", query, b"value=new") == (0, b"new")
+    assert outcome(b"PUT", b"prevExist=true", b"ttl=60") == (0, b"")
+
+
+def test_a_stale_member_updates_a_directory_that_has_replaced_a_file(wire, client):
+    wire.service.store.apply(Request(Op.SET, b"/k", b"ann"))
+    wire.service.held_barriers = []
+    assert client.round_trip(put(b"/v2/keys/k", b"dir=true&prevExist=true&ttl=60")) == b""
+    wire.service.store.apply(Request(Op.SET, b"/k", directory=True))
+    wire.service.held_barriers.pop()(None)
+    assert client.response().document["node"]["ttl"] == 60
+
+
 def test_a_value_may_mention_a_condition():
     assert outcome(b"PUT", b"", b"ttl=60&value=prevIndex") == (0, b"prevIndex")
 

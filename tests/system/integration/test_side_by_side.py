@@ -68,7 +68,11 @@ def random_request(rng: random.Random, index: int) -> Request:
     method = rng.choices(("PUT", "GET", "DELETE", "POST", "HEAD"), (10, 6, 4, 2, 1))[0]
     path = random_path(rng)
     if method in ("PUT", "POST"):
-        return method, path + random_query(rng), random_form(rng, index)
+        query, form = random_query(rng), random_form(rng, index)
+        has_condition = any(name.startswith("prev") for name in form)
+        if has_condition and ("dir" in form or "dir=" in query) and not form.get("value"):
+            form["value"] = "1"  # etcd would empty a file, and kvraft rejects that
+        return method, path + query, form
     query = random_query(rng)
     if method == "DELETE" and rng.random() < 0.3:
         compare = {"prevValue": rng.choice(VALUES)}

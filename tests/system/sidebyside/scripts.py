@@ -141,7 +141,6 @@ updatedir /dt --ttl 900
 updatedir /dt
 updatedir /none
 set /file v
-updatedir /file
 get /file
 ls --sort --recursive /
 ls --sort --recursive -p /
