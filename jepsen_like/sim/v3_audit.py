@@ -49,8 +49,10 @@ EMPTY_HASH: Final = 1_084_519_789
 
 
 class _Renewal(NamedTuple):
-    """The last grant or renewal of a lease."""
+    """The last grant of a lease, or the last attempt to renew it."""
 
+    # This is the term of the last grant or renewal in the log. A term's first successful renewal is
+    # always logged, and a rejected one does not undo the time that an election has added.
     term: int
     led_ns: int
     at_ns: int
@@ -120,8 +122,8 @@ class V3Audit:
         return end
 
     def _note_renewal(self, lease_id: int) -> None:
-        if lease_id in self._renewals and self._last is not None:
-            self._renewals[lease_id] = self._renewed_now(self._renewals[lease_id].ttl_ns)
+        if (last := self._renewals.get(lease_id)) is not None:
+            self._renewals[lease_id] = last._replace(led_ns=self._led_ns, at_ns=self._world.now_ns)
 
     def _renewed_now(self, ttl_ns: int) -> _Renewal:
         assert self._last is not None
@@ -202,9 +204,10 @@ class V3Audit:
         lag_ns = applied.at_ns - self._agreed.entries[self._leader_index].at_ns
         if last is not None and last.entry.term == applied.term and lag_ns <= MAX_STEP_NS:
             self._led_ns += min(applied.at_ns - last.at_ns, MAX_STEP_NS)
-        if command.keep_alive is not None:
-            self._renewals.pop(command.keep_alive.id, None)
         leases = store.leases.by_id
+        renewed = None if command.keep_alive is None else leases.get(command.keep_alive.id)
+        if renewed is not None and renewed.epoch == store.leases.clock.epoch:
+            self._renewals.pop(renewed.id, None)
         if command.expire is not None and len(leases) < len(self._renewals):
             self._world.faults["v3 lease expired"] += 1
             expired = [one for id_, one in self._renewals.items() if id_ not in leases]

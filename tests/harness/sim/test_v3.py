@@ -1,12 +1,16 @@
 """Simulated runs with v3 clients; `make sim-v3` has thousands, and mutants test the checkers."""
 
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from jepsen_like.__main__ import main
+from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check import v3_checkers
 from jepsen_like.check.result import Verdict
+from jepsen_like.check.ttls import SWEEP_NS
 from jepsen_like.check.v3_history import V3History
 from jepsen_like.mutants.mutant import patched
 from jepsen_like.mutants.registry import by_name
@@ -15,9 +19,22 @@ from jepsen_like.mutants.v3 import EARLY_SNAPSHOT
 from jepsen_like.sim.command import Total
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.excuses import Excuse
+from jepsen_like.sim.member import Member
 from jepsen_like.sim.run import Run, prepared_run
-from kvraft.core.mvcc.messages import PutRequest, PutResponse, header_at
-from tests.harness.sim.support import SEARCHED_SEEDS, run_that_reaches
+from jepsen_like.sim.v3_workload import AUTH_SETUP
+from kvraft.core.mvcc.auth import ROOT
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.messages import (
+    Caller,
+    Command,
+    LeaseGrantRequest,
+    LeaseRef,
+    PutRequest,
+    PutResponse,
+    header_at,
+)
+from kvraft.lib import protobuf
+from tests.harness.sim.support import QUIET, SEARCHED_SEEDS, advance, run_that_reaches, started
 
 CONFIG = SimConfig(
     clients=1, v3_clients=4, v3_slice_units=8, v3_quota_bytes=15_000, v3_auth=True, observers=1,
@@ -114,3 +131,45 @@ def test_a_failure_is_shrunk_and_replayed(
         assert main(["shrink", *seed, "--max-runs", "5", "-o", file]) == 0
         assert main(["replay", file, "--html", str(tmp_path / "run.html")]) == 1
     assert main(["replay", file]) == 0
+
+
+@pytest.mark.parametrize("attempt", ["rejected", "rejected in the log", "accepted"])
+def test_only_an_accepted_renewal_ends_the_time_that_an_election_adds(attempt: str) -> None:
+    run, old = started(QUIET._replace(v3_clients=1, clients=1))
+    audit, outcomes = run.cluster.v3, []
+
+    def submit(member: Member, user: str = ROOT, **fields: Any) -> None:
+        command = protobuf.encode(Command(1 << 20, caller=Caller(user), **fields))
+        propose = partial(member.replica.submit_v3, command, outcomes.append, timed=True)
+        member.deliver(member.incarnation, propose)
+        advance(run, 0.05)
+
+    for change in AUTH_SETUP:
+        submit(old, auth=change)
+    submit(old, grant=LeaseGrantRequest(2, 7))
+    old.kill()
+    assert run.world.wait(10 * SECOND_NS, run.cluster.leader)
+    advance(run, 0.1)
+    leader, healthy_ns = run.cluster.leader(), run.world.now_ns
+    assert leader is not None
+
+    if attempt == "rejected in the log":
+        submit(leader, "stranger", keep_alive=LeaseRef(7))
+        assert isinstance(outcomes[-1].result, RpcError)
+    else:
+        end = audit.begin_renewal(7, SECOND_NS)
+        user = ROOT if attempt == "accepted" else "stranger"
+        renew = partial(leader.replica.renewals.renew, [7], user, 0, outcomes.append)
+        leader.deliver(leader.incarnation, renew)
+        advance(run, 0.05)
+        end()
+        assert bool(outcomes[-1].error_code) == (attempt == "rejected")
+
+    advance(run, 2.5)
+    assert (7 in leader.replica.store.v3.leases.by_id) == (attempt != "accepted")
+    advance(run, 1)
+    audit.check_expired(healthy_ns, SWEEP_NS)
+    if attempt == "accepted":
+        # The checker still measures this expiry.
+        with pytest.raises(Violation, match="a lease expired"):
+            audit.check_expired(healthy_ns, -SECOND_NS)
