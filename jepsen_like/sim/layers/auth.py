@@ -128,7 +128,9 @@ class AuthSim:
         self.fail(f"{host.name} has stopped: {error!r}")
 
     async def _start_member(self, host: Host) -> None:
-        settings = self._settings(host, f"--advertise-client-urls={host.url}")
+        # With auth, only a configured peer port feeds observers.
+        peer_port = "--listen-peer-urls=http://0.0.0.0:2380"
+        settings = self._settings(host, f"--advertise-client-urls={host.url}", peer_port)
         config = member_config(settings, Certificates(settings))
         replica = config.replica._replace(
             snapshot_count=self.snapshot_count, snapshot_keep_entries=5
