@@ -146,13 +146,8 @@ def check_flood(server, name):
     assert server.peak_resident_bytes() < LIMIT_BYTES
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        name if name == "old watches" else pytest.param(name, marks=pytest.mark.slow)
-        for name in FLOODS
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", FLOODS)
 def test_member_outlasts_a_flood(member, name):
     check_flood(member, name)
 
