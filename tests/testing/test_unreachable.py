@@ -86,5 +86,5 @@ async def test_member_that_missed_auth_enable_rejects_anonymous_requests(fault: 
             tree = await root.get("/", recursive=True, quorum=True)
             assert [node.key for node in tree.node.walk() if not node.dir] == ["/kept/a"]
             assert [user.name for user in await root.auth.users()] == ["root"]
-            assert [role.name for role in await root.auth.roles()] == ["root"]
+            assert [role.name for role in await root.auth.roles()] == ["guest", "root"]
             assert len(await root.members()) == 3

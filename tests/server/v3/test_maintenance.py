@@ -95,7 +95,7 @@ async def test_automatic_compaction_keeps_the_configured_history(tmp_path, confi
     async with serving(tmp_path, **config) as [client]:
         api = client.member.running.v3
         await api.stop()  # this test decides when the upkeep runs
-        upkeep, compacted = Upkeep(api.backend, bool), []
+        upkeep, compacted = Upkeep(api.backend), []
         for _ in expected:
             for _ in range(3):
                 await client.put(b"k")
@@ -111,7 +111,7 @@ async def test_a_follower_compacts_one_sample_later_if_the_leader_does_not(tmp_p
             await client.member.running.v3.stop()
         leader, follower, _ = clients
         backend, compacted = follower.member.running.v3.backend, []
-        upkeep = Upkeep(backend, bool)
+        upkeep = Upkeep(backend)
         for _ in range(4):
             await follower.put(b"k")
             await upkeep.run_once()
