@@ -49,6 +49,7 @@ async def enable_auth(url: str) -> None:
     async with Client(url, username="root", password="r", timeout_s=30) as client:
         await client.auth.add_user("root", "r")
         await client.auth.enable()
+        await client.auth.remove_role("guest")
 
 
 FAULTS: dict[str, tuple[Step, Step]] = {
@@ -86,5 +87,5 @@ async def test_member_that_missed_auth_enable_rejects_anonymous_requests(fault: 
             tree = await root.get("/", recursive=True, quorum=True)
             assert [node.key for node in tree.node.walk() if not node.dir] == ["/kept/a"]
             assert [user.name for user in await root.auth.users()] == ["root"]
-            assert [role.name for role in await root.auth.roles()] == ["guest", "root"]
+            assert [role.name for role in await root.auth.roles()] == ["root"]
             assert len(await root.members()) == 3
