@@ -60,14 +60,12 @@ class Site:
     def __init__(self, directory, config, port):
         self.directory, self._config = directory, config
         self.port, self.url = SimpleNamespace(number=port), f"http://127.0.0.1:{port}"
-        self.warnings = []
 
     async def start(self):
         self.server = await start_member(
             self._config, no_fatal, on_removed=list, owns_process=False
         )
         self.member = self.server.member
-        self.member.warn = self.warnings.append
 
     async def restart(self):
         await self.server.stop()
@@ -126,7 +124,7 @@ def has_secret(observer):
 @pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize("api", ["v2", "v3"])
-async def test_a_new_observer_is_denied_with_the_reason(api):
+async def test_a_new_observer_is_denied_with_the_reason(api, caplog):
     async with single_member() as site:
         await site.write(SECRET)
         if api == "v2":
@@ -137,7 +135,7 @@ async def test_a_new_observer_is_denied_with_the_reason(api):
             await until(lambda: observer.follower._last_warning or has_secret(observer))
             assert not has_secret(observer)
             assert "set the member's --listen-peer-urls" in observer.follower._last_warning
-            assert "auth is enabled" in site.warnings[0]
+            assert any(text.startswith("cannot feed an observer") for text in caplog.messages)
 
 
 @pytest.mark.ci

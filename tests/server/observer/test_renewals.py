@@ -8,7 +8,6 @@ import pytest
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import ANONYMOUS, Caller, LeaseRef
-from kvraft.server.http.buffers import BufferPool
 from kvraft.server.observer.v3 import CallForwarder, ForwardedCall, _serve_each
 
 pytestmark = pytest.mark.asyncio
@@ -113,7 +112,7 @@ async def test_client_that_leaves_does_not_cancel_its_batch():
     assert await staying == responses_to([2])
 
 
-async def test_responses_keep_the_order_of_their_stream():
+async def test_responses_keep_the_order_of_their_stream(monkeypatch):
     pending, responses = iter(range(20)), []
 
     async def forward(request, _):
@@ -125,7 +124,7 @@ async def test_responses_keep_the_order_of_their_stream():
         responses.append(response)
 
     stream = SimpleNamespace(poll=lambda: next(pending, None))
-    backend = SimpleNamespace(port=SimpleNamespace(response_buffers=BufferPool(1)))
-    call = SimpleNamespace(send=send, input_ended=True, backend=backend, hold=lambda _: None)
+    monkeypatch.setattr("kvraft.server.observer.v3.pipeline_depth", lambda _: 20)
+    call = SimpleNamespace(send=send, input_ended=True, hold=lambda _: None)
     await _serve_each(forward, stream, call)
     assert responses == list(range(20))

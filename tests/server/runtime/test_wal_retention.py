@@ -222,6 +222,7 @@ async def test_running_member_keeps_two_snapshots_after_a_full_disk(
         await until(lambda: count_files(member.data_dir, ".snap") == 2)
         member.files.full = ""
         await asyncio.gather(*writes)
+        await until(lambda: not member.replica.disk_full)
         later = member.replica.applied_index + 10
         while member.replica.retention.snapshot_index < later:
             await member.put("c")
