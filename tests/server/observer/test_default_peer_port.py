@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
+from unittest import TestCase
 
 import pytest
 
@@ -124,18 +125,20 @@ def has_secret(observer):
 @pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize("api", ["v2", "v3"])
-async def test_a_new_observer_is_denied_with_the_reason(api, caplog):
+async def test_a_new_observer_is_denied_with_the_reason(api):
     async with single_member() as site:
         await site.write(SECRET)
         if api == "v2":
             await site.switch_auth(b"true")
         else:
             protect_v3(site.member)
-        async with site.observer() as observer:
-            await until(lambda: observer.follower._last_warning or has_secret(observer))
-            assert not has_secret(observer)
-            assert "set the member's --listen-peer-urls" in observer.follower._last_warning
-            assert any(text.startswith("cannot feed an observer") for text in caplog.messages)
+        # A mutant runs this test without pytest's fixtures, so it cannot use caplog.
+        with TestCase().assertLogs("kvraft", "WARNING") as logged:
+            async with site.observer() as observer:
+                await until(lambda: observer.follower._last_warning or has_secret(observer))
+                assert not has_secret(observer)
+                assert "set the member's --listen-peer-urls" in observer.follower._last_warning
+        assert any(one.getMessage().startswith("cannot feed an") for one in logged.records)
 
 
 @pytest.mark.ci
