@@ -17,7 +17,7 @@ from kvraft.lib.output_file import OutputFile
 from kvraft.server.api import password
 from kvraft.server.v3 import messages as m
 from kvraft.server.v3.administrators import V2_ROOT_REQUIRED
-from kvraft.server.v3.auth import FAILED_LOGIN_LINES
+from kvraft.server.v3.backend import FAILED_LOGIN_LINES
 from kvraft.tools.admin.download import BackupSource, download
 from tests.server.v3.services import EMPTY, READ, failure, http, login, protect, serving, through
 from tests.support.loops import until
@@ -147,9 +147,9 @@ async def test_logins_from_one_address_wait_unless_their_clients_leave(tmp_path,
 
 
 @pytest.mark.ci
-async def test_failed_logins_are_logged_with_a_rate_limit(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("kvraft.server.v3.auth.FAILED_LOGIN_LOG_S", 3600)
+async def test_failed_logins_are_logged_with_a_rate_limit(tmp_path, caplog):
     async with serving(tmp_path) as [client]:
+        client.member.running.v3.backend.failed_logins._interval_s = 3600
         await protect(client)
         for _ in range(FAILED_LOGIN_LINES + 3):
             assert await failure(login(client, "app", "wrong")) == errors.AUTH_FAILED

@@ -16,6 +16,7 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import CLOSED_BY_V2
 from kvraft.server.v3 import messages as m
 from kvraft.server.v3.administrators import v2_token
+from kvraft.server.v3.backend import FAILED_LOGIN_LINES
 from kvraft.server.v3.call import MAX_FIELD_BYTES
 from kvraft.server.v3.routes import ROUTES
 from kvraft.server.webui.v3 import METHODS
@@ -138,6 +139,17 @@ async def test_a_login_either_gets_a_token_that_works_or_names_the_cause():
             await change_v2(client, "PUT", f"users/{name}", user)
         await client.call("KV/Put", PUT, token=await login(client, fits, password + "ignored"))
         assert "too long" in (await failure(login(client, too_long, password)))[1]
+
+
+@pytest.mark.ci
+async def test_calls_with_a_wrong_token_cannot_flood_the_log(caplog):
+    async with members() as [client]:
+        await close(client)
+        client.member.running.v3.backend.failed_logins._interval_s = 3600
+        token = v2_token("root", b"wrong")
+        for _ in range(FAILED_LOGIN_LINES + 3):
+            assert await failure(client.call("KV/Range", READ, token=token)) == CLOSED_BY_V2
+    assert caplog.text.count("authentication failed") == FAILED_LOGIN_LINES
 
 
 async def test_a_token_reaches_no_log_and_no_file(tmp_path, caplog):
