@@ -106,8 +106,7 @@ class MemberBackend(Backend):
         if len(payload) > self.config.max_request_bytes:
             raise RpcError(*errors.REQUEST_TOO_LARGE)
         timed = command.grant is not None or command.token is not None
-        has_auth = self.store.auth.is_enabled or self.replica.store.is_auth_enabled()
-        may_close = not has_auth and self.port.access.enable_v2 is None
+        may_close = self.port.access.enable_v2 is None and not self.replica.store.has_any_auth()
         authorizer = _OpenApiAuthorizer(self, done) if may_close else None
         self.member.submit_v3(payload, done, authorizer, timed=timed)
 
