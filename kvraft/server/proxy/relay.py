@@ -115,7 +115,8 @@ class Relay(asyncio.Protocol):
             self._probe(is_urgent=True)
 
     def member_sent(self, data: bytes) -> None:
-        if not self.transport.is_closing():
+        # A member waits for the preface, so earlier data is from a server that is not yet checked.
+        if self._member is not None and not self.transport.is_closing():
             if not self._has_responded:
                 self._has_responded = True
                 self._probe(is_urgent=False)

@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 import time
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import cycle, permutations
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -183,9 +183,22 @@ async def test_a_grpc_connection_skips_another_cluster():
                 writer.write(b"hello")
             writer.close()
 
+        has_spoken = asyncio.Event()
+
+        def speak_first(_reader, writer):
+            writer.write(b"foreign")
+            stack.callback(writer.close)
+            has_spoken.set()
+
         # The proxy's checks use the connections that are already open.
+        foreign.on_cluster_check = lambda *_: has_spoken.wait()
         own._server.close()
-        async with await asyncio.start_server(greet, "127.0.0.1", own.port):
+        foreign._server.close()
+        async with (
+            await asyncio.start_server(greet, "127.0.0.1", own.port),
+            await asyncio.start_server(speak_first, "127.0.0.1", foreign.port),
+            AsyncExitStack() as stack,
+        ):
             client = await connect()
             client.writer.write(PREFACE)
             assert await client.reader.read() == b"hello"
