@@ -154,6 +154,15 @@ def test_a_permitted_listing_permits_no_other_client_or_directory():
         assert wire.request(b"GET", b"/v2/keys" + path, None, *headers).status == status
 
 
+@pytest.mark.parametrize("target", [b"/app", b"/app/", b"/app?recursive=false"])
+def test_a_head_does_not_reveal_the_length_of_a_listing(target):
+    wire = protected(("/app", "/app/", "/file"), ["/app/password", "/file"])
+    head = wire.request(b"HEAD", b"/v2/keys" + target)
+    assert (head.status, head.header("Content-Length")) == (200, None)
+    length = wire.request(b"HEAD", b"/v2/keys/file").header("Content-Length")
+    assert int(length) == len(wire.request(b"GET", b"/v2/keys/file").body)
+
+
 def test_a_head_does_not_exempt_the_next_read_of_its_connection():
     wire = protected(("/app",), ["/app/db/host"])
     client = wire.client()
