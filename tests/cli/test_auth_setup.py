@@ -202,6 +202,21 @@ def test_setup_completes_a_half_protected_cluster_only_with_its_password(server,
     server.assert_protected()
 
 
+def test_a_password_that_is_too_long_for_the_second_api_changes_nothing(server):
+    password = "p" * 72
+    server.enable_v2()
+    assert server.ctl(*ROOT, "user", "passwd", "root", typed=f"{password}\n".encode()).code == 0
+    ran = server.ctl("-u", f"root:{password}x", "auth", "setup")
+    assert (ran.code, ran.out) == (1, "")
+    assert "its first 72 bytes" in ran.err
+    assert server.v2("GET", "/") == 200
+    assert server.ctl("-u", f"root:{password}", "auth", "setup").code == 0
+    assert server.ctl("-u", f"root:{password}x", "auth", "setup").code == 0
+    ran = server.ctl("-u", f"root:{password}", "auth", "grant", "web", "/app", typed=b"w" * 73)
+    assert (ran.code, ran.out) == (1, "Password for web: \n")
+    assert "more than 72 bytes" in ran.err
+
+
 def test_setup_reports_different_root_passwords_before_any_change(server):
     server.enable_v2()
     server.enable_v3("other")

@@ -35,6 +35,8 @@ from typing import Any, Final
 
 lazy import bcrypt
 
+from kvraft.lib.limits import MAX_PASSWORD_BYTES
+
 # Two threads check 40 new passwords a second, and leave the other cores to the member.
 PASSWORD_THREADS: Final = 2
 # This many different passwords take over three minutes, which is longer than clients wait.
@@ -50,13 +52,6 @@ MAX_REMEMBERED_PASSWORDS: Final = 4096
 
 # etcd uses the same cost, and its hashes are interchangeable with ours.
 BCRYPT_COST: Final = 10
-# bcrypt ignores the bytes after this length, so a new password may not be longer. A login is cut
-# off here, because etcd and earlier releases have stored the hashes of longer passwords.
-MAX_PASSWORD_BYTES: Final = 72
-PASSWORD_TOO_LONG: Final = (
-    f"the password has more than {MAX_PASSWORD_BYTES} bytes, and bcrypt would ignore the rest; "
-    "use a shorter one"
-)
 # The password of an unknown user is checked against this hash, so that it takes equally long.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
 

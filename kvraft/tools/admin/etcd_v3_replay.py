@@ -38,9 +38,10 @@ from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.validation import all_operations
 from kvraft.errors import ForeignData
 from kvraft.lib import protobuf
+from kvraft.lib.limits import MAX_PASSWORD_BYTES
 from kvraft.lib.protobuf import Field
 from kvraft.lib.quoting import one_line
-from kvraft.server.api.password import BCRYPT_COST, MAX_PASSWORD_BYTES
+from kvraft.server.api.password import BCRYPT_COST
 from kvraft.server.v3 import messages as v3
 from kvraft.tools.admin.etcd_database import Database
 from kvraft.tools.admin.etcd_files import Entry, Uint64

@@ -18,7 +18,8 @@ from kvraft.core.auth import model
 from kvraft.core.store.snapshot import with_records
 from kvraft.errors import KvraftError
 from kvraft.lib.files import read_at_most
-from kvraft.server.api.password import BCRYPT_COST, MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG
+from kvraft.lib.limits import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG
+from kvraft.server.api.password import BCRYPT_COST
 lazy from kvraft.core.mvcc import messages
 lazy from kvraft.tools.admin.new_cluster import VerifiedBackup
 
