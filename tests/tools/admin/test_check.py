@@ -29,7 +29,7 @@ from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.tools.admin import check
 from kvraft.tools.admin.check import Severity
 from tests.server.api.fakes import FakeService
-from tests.server.api.protected import protect, protect_v3
+from tests.server.api.protected import protect, protect_v3, put_role
 from tests.server.bootstrap.helpers import parsed
 from tests.server.transport.authority import FAR, LONG_AGO, OUTDATED, Authority
 from tests.support.sockets import closed_url
@@ -696,6 +696,16 @@ def test_v3_beside_only_v2_auth_is_a_warning(flags, part):
     protect(service)
     enable_v2 = server_settings.parse(["--enable-v3", *flags], {}).enable_v2
     _only_finding(WARNING, list(check._check_auth(service.store, enable_v2)), part)
+
+
+@pytest.mark.parametrize(
+    ("has_auth", "writable", "count"), [(True, "/*", 1), (True, "/public/*", 0), (False, "/*", 0)]
+)
+def test_a_guest_who_may_write_everything_is_a_warning(has_auth, writable, count):
+    service = FakeService()
+    protect(service, has_auth)
+    put_role(service, "guest", ("/*",), (writable,))
+    assert len(_texts(WARNING, list(check._check_guest(service.store)))) == count
 
 
 @pytest.mark.parametrize("switch", [b"true", b"false"])
