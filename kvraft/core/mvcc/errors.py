@@ -48,9 +48,9 @@ AUTH_NOT_ENABLED: Final = Status(
 )
 CLOSED_BY_V2: Final = Status(
     Code.PERMISSION_DENIED,
-    "kvraft: only v2 auth is enabled, so the v3 API is closed except to v2 administrators; run "
-    "`kvraftctl auth setup` and `auth grant`, or start the members with --enable-v2 to open it to "
-    "every client",
+    "kvraft: only v2 auth is enabled, so the v3 API is closed except to v2 administrators with "
+    "their password; run `kvraftctl auth setup` and `auth grant`, or start the members with "
+    "--enable-v2, which gives every client full access to v3",
 )
 COMPACTED: Final = Status(
     Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
