@@ -112,15 +112,6 @@ class Port(ConnectionSlots[PortConnection]):
         """The size of the responses to clients that do not keep up."""
         return self.response_buffers.used_bytes
 
-    def limit_memory(
-        self, request_bytes: int, response_bytes: int, calls: int, connections: int
-    ) -> None:
-        """Replace the default limits, before the port serves."""
-        self.request_buffers.limit_bytes = self.unparsed_buffers.limit_bytes = request_bytes
-        self.response_buffers.limit_bytes = response_bytes
-        self.max_calls = calls
-        self.max_connections = min(self.max_connections, connections)
-
     def connection(self) -> HttpConnection:
         """Create the protocol of a new connection: the factory for `listen`."""
         return self.new_connection(self)
