@@ -69,16 +69,17 @@ TIMED_OUT: Final = Status(Code.UNAVAILABLE, "etcdserver: request timed out")
 RESPONSE_TOO_LARGE: Final = Status(
     Code.RESOURCE_EXHAUSTED, "kvraft: response is too large; set a limit"
 )
+# After a change, RESOURCE_EXHAUSTED (HTTP 429) or UNAVAILABLE would invite clients to repeat it.
 APPLIED_RESPONSE_TOO_LARGE: Final = Status(
-    Code.RESOURCE_EXHAUSTED,
+    Code.INTERNAL,
     "kvraft: response is too large; set a limit; the request itself has been applied",
 )
 UNREAD_RESPONSES: Final = Status(
     Code.RESOURCE_EXHAUSTED,
-    (
-        "kvraft: cannot send a large response while other clients do not read theirs; the request "
-        "itself has been applied"
-    ),
+    "kvraft: cannot send a large response while other clients do not read theirs",
+)
+APPLIED_UNREAD_RESPONSES: Final = Status(
+    Code.INTERNAL, f"{UNREAD_RESPONSES.message}; the request itself has been applied"
 )
 
 BAD_MEMBER_URLS: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")

@@ -335,6 +335,10 @@ async def test_call_and_response_buffer_limits_reject_calls(server):
     history = framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k", start_revision=1)))
     assert await client.status(client.open(WATCH, history)) == (14, errors.UNREAD_RESPONSES[1])
     assert await client.status(client.open(PUT, framed(mvcc.PutRequest(b"small")))) == OK
+    overwrite = framed(mvcc.PutRequest(b"k", bytes(50_000), prev_kv=True))
+    revision = server.backend.store.keyspace.revision
+    assert await client.status(client.open(PUT, overwrite)) == errors.APPLIED_UNREAD_RESPONSES
+    assert server.backend.store.keyspace.revision == revision + 1
     server.port.response_buffers.used_bytes -= 1 << 20
     heavy = server.connect(Client)
     for _ in range(http2.HEAVY_STREAMS):
