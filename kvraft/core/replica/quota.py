@@ -29,6 +29,11 @@ EVICTION_AGE_NS: Final = 5 * 10**9
 # If the history exceeds its part of the quota by more than this, events are evicted without waiting
 # for EVICTION_AGE_NS.
 HISTORY_SLACK_BYTES: Final = 16 << 20
+# An overwrite adds this many times its size to the history: two values, each counted twice.
+HISTORY_FACTOR: Final = 4
+# A leader accepts writes while at most this much of its log is unapplied, however large the history
+# is. So small writes never wait for an eviction.
+MIN_UNAPPLIED_BYTES: Final = HISTORY_SLACK_BYTES // HISTORY_FACTOR
 # A write of up to this size is exempt from the quota if its condition fails on this member. It may
 # still succeed in a race, so the size is limited; locks have small values.
 CONFLICT_VALUE_BYTES: Final = 64 << 10
@@ -114,6 +119,17 @@ def _conflicts(node: File, request: Request) -> bool:
     )
 
 
+def _history_room_bytes(store: Store, quota_bytes: int) -> int:
+    return quota_bytes - min(store.keys_bytes, keys_limit_bytes(quota_bytes))
+
+
+def may_overfill_history(store: Store, quota_bytes: int, unapplied_bytes: int) -> bool:
+    """True if these entries can take the history beyond its slack. A quota of 0 is none."""
+    size_bytes = store.history.size_bytes + HISTORY_FACTOR * unapplied_bytes
+    limit_bytes = _history_room_bytes(store, quota_bytes) + HISTORY_SLACK_BYTES
+    return quota_bytes > 0 and size_bytes > limit_bytes
+
+
 class HistoryEvictor:
     """Decides when the leader shrinks the history. A round costs up to 1000 entries."""
 
@@ -129,7 +145,7 @@ class HistoryEvictor:
         A change of a record takes a slot of the history, but holds nothing, and wakes no watcher.
         """
         history = store.history
-        room_bytes = quota_bytes - min(store.keys_bytes, keys_limit_bytes(quota_bytes))
+        room_bytes = _history_room_bytes(store, quota_bytes)
         if history.size_bytes <= room_bytes:
             self._excess_index = 0
             return []

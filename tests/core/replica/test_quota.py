@@ -125,6 +125,26 @@ def test_a_burst_cannot_grow_the_history_beyond_its_slack():
     assert store.index < 2000
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("number", [1, 2], ids=["at the leader", "forwarded"])
+def test_concurrent_overwrites_wait_for_the_eviction(number):
+    cluster, sizes = Cluster(3, quota_bytes=10**7), []
+    cluster.elect(1)
+    outcome_of(cluster, overwrite := Request(Op.SET, b"/k", bytes(1 << 20)))
+    outcomes = []
+
+    def done(outcome):
+        outcomes.append(type(outcome))
+        sizes.append(cluster[number].store.history.size_bytes)
+
+    for _ in range(30):
+        cluster[number].propose(overwrite, done)
+    cluster.settle()
+    cluster.tick(10)
+    assert outcomes == [Event] * 30
+    assert max(sizes) < 10**7 + 2 * quota.HISTORY_SLACK_BYTES + (5 << 20)
+
+
 def test_writes_far_below_the_quota_are_not_examined(monkeypatch):
     cluster, examined = Cluster(1, quota_bytes=10**7), []
     store = cluster.elect(1).store
