@@ -358,3 +358,14 @@ def test_simulation_covers_both_committed_and_returned_writes() -> None:
         world.run(400)
     assert sum(len(world.completed) for world in worlds) > 20 * 5
     assert sum(world.returned for world in worlds) > 20
+
+
+def test_unanswered_batches_hold_a_quarter_of_the_limit_on_pending_writes():
+    outbox, frames = ForwardOutbox(FOLLOWER, 1, max_pending_bytes=4000), []
+    outbox.follow_leader(LEADER, 1)
+    while outbox.has_room():
+        frames.append(outbox.send([PendingWrite(bytes(400), False, print, 0)], False))
+    assert len(frames) == 3
+    session, accepted = frames[0].session, ForwardVerdict.ACCEPTED
+    outbox.handle_reply(ForwardReply(FOLLOWER, LEADER, 1, session, 1, accepted))
+    assert outbox.has_room()
