@@ -71,8 +71,8 @@ MAX_PIPELINED: Final = 64
 # Reading also stops when the queued requests exceed this size. The last request is queued whole,
 # however large its body is.
 MAX_PIPELINED_BYTES: Final = 1 << 20
-# This is added to the size of each queued request, as an estimate for its headers.
-REQUEST_OVERHEAD_BYTES: Final = 2000
+# A queued request takes this much memory beyond its target, headers and body.
+REQUEST_OVERHEAD_BYTES: Final = 500
 # Parsing and serving a pipelined request takes about this long. It is charged to the event loop's
 # budget (see `scheduling`), except for input of at most `SMALL_INPUT_BYTES`.
 REQUEST_COST_US: Final = 25
@@ -127,11 +127,17 @@ class ParsedRequest(NamedTuple):
     version: str
 
 
+def _head_size(request: ParsedRequest) -> int:
+    size = len(request.target)
+    for name, value in request.fields:
+        size += len(name) + len(value) + FIELD_BYTES
+    return size
+
+
 def _queued_size(request: ParsedRequest | bytes) -> int:
-    """Estimate the size of a queued request; unusually large headers are rare."""
     if isinstance(request, bytes):
         return 0
-    return len(request.body) + len(request.target) + REQUEST_OVERHEAD_BYTES
+    return len(request.body) + _head_size(request) + REQUEST_OVERHEAD_BYTES
 
 
 class HttpConnection(Exchange, asyncio.Protocol):
@@ -501,17 +507,24 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return b""
         normalized = normalize_start(data, PARSE_SLICE_BYTES, normalize_request_line)
         self._partial_start = data if normalized is None else b""
+        self._partial_memory.resize(len(self._partial_start))
+        if self._partial_start and self.port.request_buffers.is_full():
+            self._partial_start = b""
+            self._reject_and_close(OVERLOADED)
         return normalized or b""
 
     def _check_partial_request(self, received: int) -> None:
         """Check the limits after input that ends in the middle of a request."""
         port = self.port
+        if self._stage:
+            self._forget_received()
+            return
         if not self._request_bytes:
             self._request_started_s = port.now_s
         self._request_bytes += received
         # If the request is already being served, its handler must limit the input that it keeps.
         if not self.body_is_open:
-            self._partial_memory.add(received)
+            self._partial_memory.resize(self._request_bytes + FIELD_BYTES * len(self._fields))
         if port.request_buffers.is_full():
             self._reject_and_close(OVERLOADED)
             return
@@ -661,6 +674,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._end_open_body()
             return
         if self._stage:
+            self._forget_received()
             return
         if self._partial_memory.size_bytes:
             self._partial_memory.resize(0)
@@ -725,6 +739,12 @@ class HttpConnection(Exchange, asyncio.Protocol):
         )
 
         self._forget_received()
+        if self._active or self._waiting or self.paused:
+            # However full the buffers are, each connection may queue one request of a usual size.
+            queued_bytes = self._waiting_memory.size_bytes + _queued_size(request)
+            if queued_bytes > USUAL_HEAD_BYTES and self.port.request_buffers.is_full():
+                self._reject_and_close(OVERLOADED)
+                return
         if not (keep_alive or self.body_is_open):
             self._stage = Stage.DRAINING
         self._enqueue(request)
@@ -833,9 +853,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _count_head(self, request: ParsedRequest) -> bytes | None:
         """Count large headers, which a watch keeps; return the error if there is no room."""
-        size = len(request.target)
-        for name, value in request.fields:
-            size += len(name) + len(value) + FIELD_BYTES
+        size = _head_size(request)
         if size > USUAL_HEAD_BYTES:
             if self.port.request_buffers.is_full():
                 return OVERLOADED

@@ -133,6 +133,48 @@ def test_headers_count_toward_the_request_buffer_limit(wire):
     assert wire.port.buffered_bytes == 0
 
 
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"GET /" + b"a" * 60_000,
+        b"GET / HTTP/1.1\r\n" + b"X: y\r\n" * 400,
+        get(KEY + b"?wait=true") + get(KEY, *[b"X: y"] * 400),
+    ],
+    ids=["request line", "many fields", "queued request"],
+)
+def test_a_head_that_waits_counts_with_its_memory(wire, data):
+    wire.port.request_buffers.limit_bytes = 100_000
+    client = wire.client()
+    client.send(data)
+    assert wire.port.buffered_bytes > 60_000
+    client.hang_up()
+    assert wire.port.buffered_bytes == 0
+
+
+def test_full_buffers_reject_a_request_that_would_wait(wire):
+    wire.port.request_buffers.limit_bytes = -1
+    wire.service.held = []
+    client, unfinished = wire.client(), wire.client()
+    client.send(put(KEY, b"value=1") + get(KEY) + get(KEY, *[b"X: y"] * 100))
+    unfinished.send(b"GET /")
+    wire.service.release()
+    wire.loop.run()
+    served, _, rejected = client.take().partition(b"HTTP/1.1 503 ")
+    assert [response.status for response in parse_responses(served)] == [201, 200]
+    assert rejected
+    assert unfinished.take().startswith(b"HTTP/1.1 503 ")
+    assert wire.port.buffered_bytes == 0
+
+
+def test_a_long_form_counts_until_it_is_parsed_and_is_then_freed(wire, client):
+    wire.service.held, counted = [], []
+    client.connection.data_received(put(KEY, b"value=" + b"v" * 100_000))
+    wire.port.budget.later(lambda: counted.append(wire.port.buffered_bytes))
+    wire.loop.run()
+    assert counted[0] > 200_000
+    assert (len(wire.service.held), wire.port.buffered_bytes, client.connection.body) == (1, 0, b"")
+
+
 def test_large_headers_count_while_their_request_waits(wire):
     wire.port.request_buffers.limit_bytes = 5000
     first, second, usual = (wire.client() for _ in range(3))

@@ -5,7 +5,10 @@ import json
 import shutil
 from base64 import b64encode
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
+from http.client import HTTPException
 from pathlib import Path
 
 import pytest
@@ -18,7 +21,7 @@ from kvraft.server.http import http2_frames as h2
 from kvraft.server.v3.messages import CampaignRequest, LeaderRequest
 from tests.server.grpc_client import KEEP_ALIVE, PUT, RANGE, TXN, WATCH, framed
 from tests.server.http import frames
-from tests.system.integration.support import log_of, start
+from tests.system.integration.support import Connection, log_of, start
 
 pytestmark = pytest.mark.skipif(not shutil.which("prlimit"), reason="no prlimit here")
 
@@ -30,6 +33,8 @@ ZERO_WINDOW = h2.PREFACE + bytes(frames.initial_window(0))
 SMALL_KEYS = mvcc.RangeRequest(b"small/", b"small0")
 MANY_RANGES = mvcc.TxnRequest(success=[mvcc.RequestOp(SMALL_KEYS._replace(limit=50))] * 128)
 V2_WATCH = "/v2/keys/a?wait=true"
+GET = b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: localhost\r\n"
+MANY_FIELDS = b"X1: yy\r\n" * 900
 
 
 def watch(*arguments):
@@ -80,6 +85,9 @@ FLOODS = {
     ),
     "gateway requests": (2000, lambda: post(b"lease/keepalive", b'{"ID":1}' * 1500)),
     "long headers": (1000, lambda: post(b"watch", b"{}", b"X: %b\r\n" % (b"x" * 500_000))),
+    "unfinished headers": (6500, lambda: GET + MANY_FIELDS),
+    "unfinished request lines": (5000, lambda: b"GET /" + b"a" * 60_000),
+    "queued headers": (5000, lambda: GET + b"\r\n" + GET + MANY_FIELDS + b"\r\n"),
 }
 
 
@@ -156,6 +164,43 @@ def test_member_outlasts_a_flood(member, name):
 @pytest.mark.parametrize("name", ["old watches", "renewals", "locks", "v2 watches over HTTP/2"])
 def test_observer_outlasts_a_flood(observer, name):
     check_flood(observer, name)
+
+
+def overwrite(server, statuses):
+    """Set one v2 key to 1 MB several times, and read each response."""
+    body, form = "value=" + "v" * 10**6, "application/x-www-form-urlencoded"
+    with closing(Connection(server.client_url)) as connection:
+        for _ in range(8):
+            try:
+                statuses.append(connection.exchange("PUT", "/v2/keys/k", body, form)[0])
+            except OSError, HTTPException:
+                connection.close()
+
+
+def check_overwrites(members, *observers):
+    statuses = []
+    with ThreadPoolExecutor(64) as pool:
+        list(pool.map(partial(overwrite, statuses=statuses), (members * 64)[:64]))
+    for server in (*members, *observers):
+        assert server.running, log_of(server)[-2000:]
+        assert server.peak_resident_bytes() < LIMIT_BYTES
+    assert 200 in statuses
+
+
+@pytest.mark.slow
+def test_member_and_observer_outlast_overwrites_of_a_large_v2_value(member, observer):
+    check_overwrites([member], observer)
+
+
+@pytest.mark.slow
+def test_leader_and_followers_outlast_overwrites_of_a_large_v2_value(new_cluster):
+    cluster = new_cluster(3, "--enable-v3")
+    for member in cluster.members:
+        member.prefix = LIMITED
+    leader = cluster.start().leader()
+    for number in range(40):
+        wait_until("v3 takes a write", partial(put_all, leader, [(b"%d" % number, 10**6)]))
+    check_overwrites(cluster.members)
 
 
 @pytest.mark.slow
