@@ -34,8 +34,8 @@ def _unread_condition_ignored(*_: object) -> Iterator[None]:
 
 
 @replaces(params, "_add_other_field")
-def _other_fields_ignored(*_: object) -> None:
-    pass
+def _other_fields_ignored(*_: object) -> bool:
+    return True
 
 
 @replaces(params, "_utf8_length")

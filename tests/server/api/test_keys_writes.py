@@ -69,6 +69,9 @@ def outcome(method, query, body=b"", content_type=FORM, stored=b"ann"):
         (multipart(b"value", b"new"), MULTIPART),
         (b"value=new", TEXT),
         (b"new", FORM),
+        (b"new&prevValue=ann", FORM),
+        (b"new&ttl=50", FORM),
+        (b"ttl=50& value=new", FORM),
         (b"bmV3cw==", UNTYPED),
         (b"value=100%", UNTYPED),
         pytest.param(PADDING, TEXT, id="long"),
@@ -177,6 +180,8 @@ def test_a_value_may_mention_a_condition():
         (b"PREV_EXIST=false", b"PrevExist=true", 105),
         (b"prevvalue=bob", b"prev_value=ann&prevValue=ann", 101),
         (b"prev-index=3", b"PrevIndex=4", 101),
+        (b"+prevValue=bob", b"%EF%BB%BFprevValue=ann", 101),
+        (b"%EF%BB%BFprevValue=bob", b"prevValue+=ann", 101),
     ],
 )
 def test_a_misspelled_condition_is_obeyed(fails, holds, code):
@@ -212,6 +217,7 @@ def test_other_unknown_parameters_are_ignored(wire):
     unknown = b"Value=x&TTL=never&Dir=true&preview=1&previous=2&prevValues2=3&prevExists="
     assert outcome(b"PUT", unknown, b"value=new&" + unknown) == (0, b"new")
     assert outcome(b"PUT", b"_=1&ttl=60") == (0, b"")
+    assert outcome(b"PUT", b"", b"ttl=60&ttl=60&prev_value=&") == (0, b"")
     assert outcome(b"DELETE", unknown) == (0, None)
     assert wire.request(b"GET", b"/v2/keys/?prevExists=x&prevIndex=1&prevIndex=2").status == 200
 
