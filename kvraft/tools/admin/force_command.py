@@ -11,6 +11,7 @@ from kvraft.core.ids import format_id
 from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.machine import MachineMissing
+from kvraft.lib.limits import REVISION_BUMP
 from kvraft.lib.quoting import one_line
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import last_index, latest_members
@@ -93,7 +94,9 @@ def _force(settings: server_settings.ServerSettings) -> int:
         own_urls = settings.initial_advertise_peer_urls
         try:
             forced = asyncio.run(
-                forcing.force_new_cluster(storage, recovered, store, own_urls, probe)
+                forcing.force_new_cluster(
+                    storage, recovered, store, own_urls, probe, is_command=True
+                )
             )
         except forcing.ClusterNotLost as error:
             return fail(f"cannot force a new cluster: {error}")
@@ -108,6 +111,7 @@ def _force(settings: server_settings.ServerSettings) -> int:
     print_line(f"member {member} ({','.join(own_urls)}) is the only member of cluster {cluster}")
     del store  # the next line loads another copy
     print_line(_describe_auth(open_directory(files, paths.data, paths.wal).replica.store))
+    print_line(f"the v2 index and the v3 revision rise by {REVISION_BUMP}, so old watches fail")
     print_line(f"kept the log up to raft index {last_index(recovered)}; now start the member")
     return 0
 

@@ -338,8 +338,8 @@ def test_force_new_cluster_removes_the_other_members_once(restore, run, member, 
         assert (r" a\x1bc " in result.out) is bool(removed)
     verified = run("verify", member[0], "--wal-dir", member[1])
     assert (verified.code, row(verified.out, "keys")) == (0, "1")
-    # The restore has raised the index once, and only the first command has raised it again.
-    assert int(row(verified.out, "etcd index")) // REVISION_BUMP == 2
+    # The restore and each command have raised the index: a sole member's data may be an old copy.
+    assert int(row(verified.out, "etcd index")) // REVISION_BUMP == 3
 
 
 @pytest.mark.usefixtures("others_stopped")
