@@ -35,10 +35,13 @@ class FilePatterns:
     def cover(self, children: list[Node]) -> bool:
         """Whether the client may read each of these nodes whose value a listing shows."""
         prefix, starts = self._prefix, self._name_starts
+        # Compiled code tests one prefix many times faster than a tuple, and one is the usual case.
+        last = starts[-1]
         paths = [
             prefix + child.name
             for child in children
-            if type(child) is File and not child.name.startswith(starts)
+            if type(child) is File
+            and not (child.name.startswith(last) or child.name.startswith(starts))
         ]
         for each in self._patterns:
             exact = each.exact
