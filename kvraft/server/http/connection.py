@@ -11,7 +11,6 @@ input after `_reject_and_close` is ignored.
 
 import asyncio
 import logging
-from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
@@ -227,7 +226,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         # The request being served, and the queue.
         self._active = False  # a request is being served
         self._head_memory = Reservation(port.request_buffers)  # of that request
-        self._waiting: deque[ParsedRequest | bytes] = deque()
+        self._waiting: list[ParsedRequest | bytes] = []  # an empty deque would take 760 bytes
         self._waiting_memory = Reservation(port.request_buffers)  # an estimate
         self._serving_queued = False  # `_serve_queued` is running
         self._reading_paused = False
@@ -790,7 +789,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         waiting = self._waiting
         try:
             while waiting and not self._active and not self.paused:
-                request = waiting.popleft()
+                request = waiting.pop(0)
                 self._waiting_memory.add(-_queued_size(request))
                 self._serve(request)
         except Exception as error:

@@ -6,7 +6,6 @@ encoding.
 """
 
 import json
-from collections import deque
 from collections.abc import Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Final
@@ -85,7 +84,8 @@ class GatewayCall(Call):
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange
         self._calls = calls
-        self._requests: deque[Message | LongRequest] = deque()
+        # The queues are lists, because even an empty deque takes 760 bytes.
+        self._requests: list[Message | LongRequest] = []  # the next one is last
         self._has_request = False
         self._has_new_input = True
         self._input = bytearray(exchange.body)  # not yet decoded
@@ -93,7 +93,7 @@ class GatewayCall(Call):
         self._input_memory.add(len(exchange.body))
         exchange.body = b""
         self._request_memory = Reservation(backend.port.request_buffers)  # once they are decoded
-        self._queue: deque[list[bytes]] = deque()  # chunks, each in pieces
+        self._queue: list[list[bytes]] = []  # chunks, each in pieces
         self._sent_pieces = 0  # of the first chunk
         self._queue_memory = Reservation(backend.port.response_buffers)
         self._has_sent_headers = False
@@ -143,7 +143,7 @@ class GatewayCall(Call):
         if self._has_new_input and not self._requests:
             self._has_new_input = False
             self._read_input()
-        return self._requests.popleft() if self._requests else None
+        return self._requests.pop() if self._requests else None
 
     def _read_input(self) -> None:
         """Move the complete requests from the input to `_requests`."""
@@ -162,7 +162,7 @@ class GatewayCall(Call):
             if size > SMALL_INPUT_BYTES and self.backend.port.request_buffers.is_full():
                 raise RpcError(*TOO_MANY_REQUESTS)
             self._has_request = True
-            self._requests.extend(requests)
+            self._requests = list(requests)[::-1]
             self._request_memory.resize(size)
 
     def _decode(self, body: bytes) -> tuple[Sequence[Message | LongRequest], bytes]:
@@ -266,7 +266,7 @@ class GatewayCall(Call):
             budget.spend_on_bytes(len(pieces[number]))
             self._sent_pieces = (number + 1) % len(pieces)
             if not self._sent_pieces:
-                self._queue_memory.add(-sum(map(len, self._queue.popleft())))
+                self._queue_memory.add(-sum(map(len, self._queue.pop(0))))
             exchange.long_chunk(pieces, number)
             if budget.full and self._queue:
                 budget.later(self.resume, is_bulk=self._is_bulk())
