@@ -267,6 +267,33 @@ def test_large_and_small_events_keep_their_order(wire, client):
     assert lines(client.take()) == [value.decode() for value in values]
 
 
+@pytest.mark.parametrize("does_leave", [False, True])
+def test_a_large_event_stays_encoded_only_until_its_last_reader_has_it(wire, client, does_leave):
+    slow = wire.client()
+    for each in (client, slow):
+        each.round_trip(get(STREAM))
+    wire.port.budget.spend(TURN_US)
+    write(wire, LARGE)
+    event = wire.service.store.history.slots[-1]
+
+    def write_and_pause(data, write=slow.transport.write):
+        write(data)
+        slow.connection.pause_writing()
+
+    slow.transport.write = write_and_pause
+    wire.loop.run()
+    assert lines(client.take()) == [LARGE.decode()]
+    assert event._long_body.reader_count == 1
+    del slow.transport.write
+    if does_leave:
+        slow.connection.connection_lost(None)
+    else:
+        slow.connection.resume_writing()
+        wire.loop.run()
+        assert lines(slow.take()) == [LARGE.decode()]
+    assert event._long_body is None
+
+
 def test_every_response_with_a_large_value_is_encoded_in_slices(wire, client):
     def response_to(sent):
         client.transport.writes = 0

@@ -6,10 +6,12 @@ import shutil
 from base64 import b64encode
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
+from socket import create_connection
+from threading import Event
 
 import pytest
 
@@ -177,10 +179,25 @@ def overwrite(server, statuses):
                 connection.close()
 
 
+def follow(server, is_done):
+    """Read the changes of that key, and start again if the server ends the stream."""
+    request = b"GET /v2/keys/k?wait=true&stream=true HTTP/1.0\r\n\r\n"
+    while server.running and not is_done.is_set():
+        with suppress(OSError), create_connection((server.host, server.ports[0]), 5) as connection:
+            connection.sendall(request)
+            while connection.recv(1 << 20):
+                pass
+
+
 def check_overwrites(members, *observers):
-    statuses = []
-    with ThreadPoolExecutor(64) as pool:
-        list(pool.map(partial(overwrite, statuses=statuses), (members * 64)[:64]))
+    statuses, is_done = [], Event()
+    with ThreadPoolExecutor(64 + len(members)) as pool:
+        for server in members:
+            pool.submit(follow, server, is_done)
+        try:
+            list(pool.map(partial(overwrite, statuses=statuses), (members * 64)[:64]))
+        finally:
+            is_done.set()
     for server in (*members, *observers):
         assert server.running, log_of(server)[-2000:]
         assert server.peak_resident_bytes() < LIMIT_BYTES
