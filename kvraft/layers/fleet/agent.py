@@ -314,7 +314,10 @@ class Agent:
         file_tasks = [task for task in tasks if task.action in _FILE_ACTIONS]
         if file_tasks:
             await self._run_tasks(file_tasks)
-            await self._backend.reload()
+            # A rejected load changes nothing, and its retries must not reload systemd each time.
+            changed = self.loaded.keys() | self._running_tasks.keys()
+            if any(task.action is Action.UNLOAD or task.name in changed for task in file_tasks):
+                await self._backend.reload()
         await self._run_tasks([task for task in tasks if task.action not in _FILE_ACTIONS])
 
     async def _run_tasks(self, tasks: Sequence[Task]) -> None:

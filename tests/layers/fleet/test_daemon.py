@@ -106,6 +106,17 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(cluster, m1):
     ]
 
 
+async def test_a_rejected_load_is_retried_without_reloading_the_backend(cluster, m1):
+    m1.backend.refused["load a.service"] = "this machine runs another unit of that name"
+    await cluster.assign(m1, "a.service")
+    await until(lambda: len(m1.backend.calls) >= 3)
+    assert set(m1.backend.calls) == {"load a.service"}
+    assert cluster.active("a.service", m1) == ""
+    m1.backend.refused.clear()
+    await until(lambda: cluster.active("a.service", m1) == "active")
+    assert m1.backend.calls[-3:] == ["load a.service", "reload", "start a.service"]
+
+
 async def test_all_units_are_loaded_before_any_is_started(cluster, m1):
     await m1.kill()
     names = [f"{name}.service" for name in "cab"]

@@ -18,6 +18,8 @@ CONNECT_TIMEOUT_S: Final = 10.0  # a healthy bus responds within milliseconds
 CALL_TIMEOUT_S: Final = 90.0
 _SERVICE: Final = "org.freedesktop.systemd1"
 _OBJECT: Final = "/org/freedesktop/systemd1"
+_MANAGER: Final = f"{_SERVICE}.Manager"
+_PROPERTIES: Final = "org.freedesktop.DBus.Properties"
 _JOB_REMOVED: Final = "JobRemoved"
 _SYSTEM_BUS: Final = "unix:path=/run/dbus/system_bus_socket"
 _NOT_PERMITTED: Final = frozenset(
@@ -56,13 +58,20 @@ class Manager:
         self._bus: Any = None
         self._disconnect_task: asyncio.Task[None] | None = None
 
-    async def call(self, method: str, signature: str = "", *values: object) -> list[Any]:
-        """Call a method of org.freedesktop.systemd1.Manager. Raises SystemdError."""
+    async def get(self, name: str) -> Any:
+        """Return a property of the manager. Raises SystemdError."""
+        [variant] = await self.call("Get", "ss", _MANAGER, name, interface=_PROPERTIES)
+        return variant.value
+
+    async def call(
+        self, method: str, signature: str = "", *values: object, interface: str = _MANAGER
+    ) -> list[Any]:
+        """Call a method of the manager. Raises SystemdError."""
         bus = await self._ensure_connected()
         message = self._dbus_fast.Message(
             destination=_SERVICE,
             path=_OBJECT,
-            interface=f"{_SERVICE}.Manager",
+            interface=interface,
             member=method,
             signature=signature,
             body=list(values),

@@ -140,8 +140,9 @@ CASES = {
 }
 
 
-# The daemons run outside their machines, which cannot see a checkout below /tmp.
-AS_IF_BOOTED = 'mount -t tmpfs none /run && mkdir -p /run/systemd/system && exec "$@"'
+# The daemons run outside their machines, which cannot see a checkout below /tmp. $0 is the
+# machine's root, in which a daemon finds the links to its units.
+AS_IF_BOOTED = 'mount -t tmpfs none /run && ln -s "$0/run/systemd" /run/systemd && exec "$@"'
 
 
 class RealFleet:
@@ -197,7 +198,7 @@ def fleet(tmp_path, monkeypatch, backend, name):
             if backend == "systemd":
                 host = stack.enter_context(systemd.Machine(disk, daemon.name))
                 daemon.command = (
-                    *("unshare", "--mount", "sh", "-c", AS_IF_BOOTED, "sh", "env"),
+                    *("unshare", "--mount", "sh", "-c", AS_IF_BOOTED, str(host.root), "env"),
                     f"DBUS_SYSTEM_BUS_ADDRESS={host.bus}",
                     f"FLEET_UNITS_DIRECTORY={disk}/units",
                     f"PATH={host.programs('systemctl', 'journalctl')}:/usr/bin:/bin",

@@ -23,6 +23,10 @@ SLEEPER = parse(
     "[Unit]\nDescription=Sleeper\n[Service]\n"
     "ExecStart=/bin/sh -c 'echo Hello; echo World; exec sleep 1000'\n"
 )
+NATIVE = (
+    "[Unit]\nDescription=Native\n[Service]\nExecStart=/bin/sleep 1000\n"
+    "[Install]\nWantedBy=multi-user.target\nAlias=www.service\n"
+)
 USER = """
 [Service]
 Environment=XDG_RUNTIME_DIR=/run/user/0 HOME=/run/user/0
@@ -49,10 +53,14 @@ def _inside(machine, monkeypatch):
     monkeypatch.setattr(module, "STOPPING_INTERVAL_S", 0.02)
 
 
+def new_backend(machine, directory="units"):
+    return SystemdBackend(str(machine.directory / directory), root=str(machine.root))
+
+
 @asynccontextmanager
-async def opened(machine):
+async def opened(machine, directory="units"):
     """A new backend, as after a fleetd restart; unloads all units on exit."""
-    backend = SystemdBackend(str(machine.directory / "units"))
+    backend = new_backend(machine, directory)
     try:
         yield backend
     finally:
@@ -99,7 +107,7 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(machine):
 
 async def test_new_backend_adopts_running_units(machine):
     async with opened(machine) as later:
-        earlier = SystemdBackend(str(machine.directory / "units"))
+        earlier = new_backend(machine)
         await load(earlier, HELLO, SLEEPER)
         await earlier.start(HELLO)
         await earlier.close()
@@ -179,6 +187,123 @@ async def test_unload_does_not_stop_unit_not_managed_by_fleet(backend):
     }
 
 
+@pytest.fixture
+def install(machine):
+    """Installs a unit of the machine itself, in `lib`, `etc`, `run` or `opt`."""
+    places = {
+        "lib": machine.directory / "lib",
+        "etc": machine.directory / "etc/system",
+        "run": machine.root / "run/systemd/system",
+        "opt": machine.directory,
+    }
+    installed = []
+
+    def write(place, name, text=NATIVE):
+        installed.append(path := places[place] / name)
+        path.write_text(text)
+        machine.systemctl("daemon-reload")
+        return path
+
+    yield write
+    for path in installed:
+        machine.systemctl("disable", "--runtime", path.name)
+        machine.systemctl("stop", path.name.replace("@", "@*"))
+        path.unlink(missing_ok=True)
+    machine.systemctl("daemon-reload")
+
+
+def description(machine, name):
+    return machine.systemctl("show", "-P", "Description", name).strip()
+
+
+async def assert_is_left_alone(machine, backend, name, reason="runs another unit of that name"):
+    show = ("show", "-p", "ActiveState,InvocationID,UnitFileState,Description", name)
+    before = machine.systemctl(*show)
+    assert await backend.units() == {}
+    with pytest.raises(BackendError, match=reason):
+        await backend.load(name, SLEEPER)
+    await backend.unload(name)
+    await backend.reload()
+    assert await backend.units() == {}
+    assert machine.systemctl(*show) == before
+    assert description(machine, name) == "Native"
+
+
+@pytest.mark.parametrize(
+    ("place", "file", "command", "name"),
+    [
+        ("lib", "web.service", "start web", "web.service"),
+        ("lib", "web@.service", "start web@1", "web@1.service"),
+        ("lib", "web.service", "enable --runtime --now web", "web.service"),
+        ("lib", "web.service", "enable --runtime --now web", "www.service"),
+        ("opt", "web.service", "enable --runtime --now {}", "web.service"),
+    ],
+    ids=["package", "instance", "enabled", "alias", "linked"],
+)
+async def test_running_unit_of_the_machine_is_left_alone(
+    machine, backend, install, place, file, command, name
+):
+    machine.systemctl(*command.format(install(place, file)).split())
+    assert machine.systemctl("is-active", name) == "active\n"
+    await assert_is_left_alone(machine, backend, name)
+
+
+async def test_starting_unit_of_the_machine_is_left_alone(machine, backend, install):
+    install("lib", "web.service", NATIVE.replace("[Service]", "[Service]\nType=oneshot"))
+    machine.systemctl("start", "--no-block", "web")
+    await wait_for_state(backend, "web.service", RunState("loaded", "activating", "start"))
+    await assert_is_left_alone(machine, backend, "web.service")
+
+
+@pytest.mark.parametrize("place", ["etc", "run"])
+async def test_stopped_unit_that_a_link_cannot_override_is_left_alone(
+    machine, backend, install, place
+):
+    install(place, "web.service")
+    reason = f"systemd would use /{place}/systemd/system/web.service instead"
+    await assert_is_left_alone(machine, backend, "web.service", reason)
+
+
+async def test_file_left_from_before_a_reboot_does_not_claim_the_machines_unit(machine, install):
+    (machine.directory / "kept").mkdir()
+    (machine.directory / "kept/web.service").write_text(SLEEPER.text)
+    install("lib", "web.service")
+    machine.systemctl("start", "web")
+    async with opened(machine, "kept") as backend:
+        await assert_is_left_alone(machine, backend, "web.service")
+
+
+async def test_stopped_unit_of_a_package_is_overridden(machine, backend, install):
+    install("lib", HELLO)
+    await load(backend, HELLO, SLEEPER)
+    await backend.start(HELLO)
+    await wait_for_state(backend, HELLO, RUNNING)
+    assert description(machine, HELLO) == "Sleeper"
+    assert await backend.units() == {HELLO: SLEEPER.hash}
+
+
+async def test_masked_unit_of_the_fleet_can_still_be_stopped(machine, backend):
+    await load(backend, HELLO, SLEEPER)
+    await backend.start(HELLO)
+    await wait_for_state(backend, HELLO, RUNNING)
+    machine.systemctl("mask", HELLO)
+    try:
+        await backend.unload(HELLO)
+        await wait_for_state(backend, HELLO, RunState("masked", "inactive", "dead"))
+    finally:
+        machine.systemctl("unmask", HELLO)
+
+
+async def test_running_unit_whose_file_was_deleted_is_loaded_again(machine, backend):
+    await load(backend, HELLO, SLEEPER)
+    await backend.start(HELLO)
+    await wait_for_state(backend, HELLO, RUNNING)
+    (machine.directory / "units" / HELLO).unlink()
+    assert await backend.units() == {}
+    await load(backend, HELLO, SLEEPER)
+    assert await backend.units() == {HELLO: SLEEPER.hash}
+
+
 async def test_backend_reconnects_after_dbus_or_systemd_restart(machine, backend):
     await load(backend, HELLO, SLEEPER)
     await backend.start(HELLO)
@@ -210,8 +335,9 @@ async def test_user_units_run_on_user_systemd_instance(tmp_path, monkeypatch):
         tmp_path, "72bda15890c14ee89b15214c1b87d71f", {"user.service": USER}
     ) as m:
         monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", f"unix:path={m.root}/run/user/0/bus")
+        monkeypatch.setenv("XDG_RUNTIME_DIR", "/run/user/0")
         m.systemctl("start", "user.service")
-        backend = SystemdBackend(str(tmp_path / "units"), user=True)
+        backend = SystemdBackend(str(tmp_path / "units"), user=True, root=str(m.root))
         loaded = False
         while not loaded:
             with suppress(BackendError):  # the bus is not there yet

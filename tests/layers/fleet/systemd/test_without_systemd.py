@@ -128,7 +128,7 @@ async def test_written_unit_file_keeps_its_registry_hash(tmp_path):
     assert (tmp_path / "new/units/a.service").stat().st_mode & 0o777 == 0o644
     files.remove("a.service")
     files.remove("a.service")
-    assert not files.has("a.service")
+    assert files.hashes() == {}
 
 
 async def test_unrecognized_files_are_logged_once(tmp_path, caplog):
