@@ -84,6 +84,9 @@ class FakeBackend:
         self.files.clear()
         self.run_states.clear()
 
+    async def adopt(self, names: Iterable[str]) -> bool:
+        return False
+
     async def units(self) -> Mapping[str, str]:
         await asyncio.sleep(0)
         return {name: file.hash for name, file in self.files.items()}

@@ -147,7 +147,7 @@ class Agent:
         if self._machine not in fleet.machines:
             return
         try:
-            await self._scan_backend(fleet)
+            await self._scan_backend(fleet, inventory)
             self.assigned = {unit.name: unit for unit in local_units(fleet, self._machine)}
             lost = self._trusted_registry.orphans(fleet, self.loaded, inventory)
             self._orphans = lost | fleet.unreadable
@@ -199,11 +199,17 @@ class Agent:
             await asyncio.wait(running)
             self._running_tasks.clear()
 
-    async def _scan_backend(self, fleet: Fleet) -> None:
+    async def _scan_backend(self, fleet: Fleet, inventory: Inventory) -> None:
         """Refresh `loaded`; the first call also adopts the units of a previous agent."""
         now_s = asyncio.get_running_loop().time()
         if now_s < self._scan_due_s:
             return
+        # Only this machine's units are named, because another fleet may use the same systemd.
+        if not self.has_scanned and await self._backend.adopt(
+            sorted(self._reported_units(fleet) | inventory.placed)
+        ):
+            # What was saved in this directory predates the daemon that loaded those units.
+            self._handover.remove()
         # For units with a running task, `loaded` is more up to date than the backend's list.
         busy = frozenset(self._running_tasks)
         found = dict(await self._backend.units())
@@ -221,7 +227,7 @@ class Agent:
         # The machine may have rebooted since these jobs ran, so only the registry knows of them.
         here = local_units(fleet, self._machine)
         self._earlier_jobs = {(unit.name, unit.once) for unit in here if unit.is_spent}
-        reported = {unit for unit, machine in fleet.states if machine == self._machine}
+        reported = self._reported_units(fleet)
         needed = (fleet.units[name].bound_to() for name in found if name in fleet.units)
         states = await self._backend.states(reported.union(found, *needed))
         handover = self._handover.saved or infer(
@@ -238,6 +244,9 @@ class Agent:
         if found:
             _log.info("found units from a previous run: %s", ", ".join(sorted(found)))
         return {name: "" for name in reported - found.keys() if not states[name].at_rest}
+
+    def _reported_units(self, fleet: Fleet) -> set[str]:
+        return {unit for unit, machine in fleet.states if machine == self._machine}
 
     async def _has_run_since(self, name: str, moment_s: float) -> bool:
         return await self._backend.unchanged_for_s(name) < self._clock() - moment_s

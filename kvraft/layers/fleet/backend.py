@@ -38,6 +38,12 @@ BAD_UNIT_STATE = RunState("bad-setting", "inactive", "dead")
 class UnitBackend(Protocol):
     """Runs units. They keep running when the agent's process exits or crashes."""
 
+    async def adopt(self, names: Iterable[str]) -> bool:
+        """Take over those of these units that a previous daemon loaded from another directory.
+
+        Return whether there were any.
+        """
+
     async def units(self) -> Mapping[str, str]:
         """Return the content hash of each loaded unit, including those of a previous daemon."""
 

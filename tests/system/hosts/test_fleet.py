@@ -1,4 +1,4 @@
-"""fleet's units beside the services of a host."""
+"""fleet's units beside the services of a host, and through a change of the daemon's settings."""
 
 from tests.system.hosts import coreos
 from tests.system.hosts.coreos import state
@@ -44,3 +44,19 @@ def test_a_unit_replaces_a_service_of_the_host_only_while_that_is_stopped(networ
     host.do("kvraft-fleetctl destroy web")
     host.wait_for("systemctl show -P Description web | grep -x native")
     assert state(host, "web") == ["inactive"]
+
+
+def test_a_restart_with_another_units_directory_keeps_the_units_under_control(network, release):
+    host = fleet_host(network, release)
+    host.write("probe.service", SCHEDULED)
+    host.do("kvraft-fleetctl start web probe")
+    for name in ("web", "probe"):
+        wait_until_running(host, name)
+    before = run_of_web(host)
+    host.do("echo FLEET_UNITS_DIRECTORY=/run/fleet/other >>/etc/kvraft/fleetd.env")
+    host.do("systemctl restart kvraft-fleetd && kvraft-fleetctl destroy probe")
+    host.wait_for("! systemctl is-active probe")
+    assert run_of_web(host) == before
+    assert host.do("readlink /run/systemd/system/web.service") == "/run/fleet/other/web.service\n"
+    host.do("kvraft-fleetctl destroy web")
+    host.wait_for("! systemctl is-active web")

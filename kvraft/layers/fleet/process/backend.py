@@ -85,6 +85,10 @@ class ProcessBackend:
         """Read each time, since DHCP or a cloud-config may rename the host after fleetd starts."""
         return this_host(self._machine_id, self._directory)
 
+    async def adopt(self, names: Iterable[str]) -> bool:
+        """Do nothing: only its own directory leads to a unit's runner."""
+        return False
+
     @_in_thread
     def units(self) -> dict[str, str]:
         self._refresh_plans()

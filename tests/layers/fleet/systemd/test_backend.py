@@ -1,6 +1,7 @@
 """Units of a fleet on a real systemd."""
 
 import asyncio
+import shutil
 from contextlib import aclosing, asynccontextmanager, suppress
 
 import pytest
@@ -8,6 +9,7 @@ import pytest_asyncio
 
 from jepsen_like.cluster import machines
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.handover import HANDOVER_FILE
 from kvraft.layers.fleet.systemd import backend as module
 from kvraft.layers.fleet.systemd.backend import SystemdBackend
 from kvraft.layers.fleet.unit_file import parse
@@ -302,6 +304,49 @@ async def test_running_unit_whose_file_was_deleted_is_loaded_again(machine, back
     assert await backend.units() == {}
     await load(backend, HELLO, SLEEPER)
     assert await backend.units() == {HELLO: SLEEPER.hash}
+
+
+async def start_from(machine, directory):
+    """Leave a running unit and its directory, as a killed daemon does."""
+    earlier = new_backend(machine, directory)
+    await load(earlier, HELLO, parse(f"{SLEEPER.text}\n[Install]\nWantedBy=multi-user.target\n"))
+    await earlier.start(HELLO)
+    await wait_for_state(earlier, HELLO, RUNNING)
+    (machine.directory / directory / HANDOVER_FILE).touch()
+    units = await earlier.units()
+    await earlier.close()
+    return units
+
+
+@pytest.mark.parametrize("fate", ["kept", "renamed", "deleted"])
+async def test_unit_from_another_directory_is_adopted_and_can_be_unloaded(machine, fate):
+    old, new = machine.directory / f"{fate}-old", machine.directory / f"{fate}-new"
+    units = await start_from(machine, old.name)
+    run = machine.systemctl("show", "-P", "InvocationID", HELLO)
+    if fate == "renamed":
+        old.rename(new)
+    elif fate == "deleted":
+        shutil.rmtree(old)
+    async with opened(machine, new.name) as later:
+        assert await later.adopt([HELLO])
+        assert not await later.adopt([HELLO])
+        found = await later.units()
+        assert (found.keys(), found == units) == ({HELLO}, fate != "deleted")
+        assert machine.systemctl("show", "-P", "InvocationID", HELLO) == run
+        await later.unload(HELLO)
+        await wait_for_state(later, HELLO, NOT_FOUND)
+    assert not list((machine.root / "run/systemd/system").rglob(HELLO))
+
+
+async def test_units_of_another_fleet_or_of_the_machine_are_not_adopted(machine, backend, install):
+    units = await start_from(machine, "other")
+    machine.systemctl("enable", "--runtime", "--now", str(install("opt", "web.service")))
+    async with opened(machine, "other") as other:
+        assert not await backend.adopt(["web.service", "missing.service"])
+        await assert_is_left_alone(machine, backend, "web.service")
+        with pytest.raises(BackendError, match="runs another unit of that name"):
+            await backend.load(HELLO, SLEEPER)
+        assert await other.units() == units
 
 
 async def test_backend_reconnects_after_dbus_or_systemd_restart(machine, backend):

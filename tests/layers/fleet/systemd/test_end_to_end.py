@@ -180,6 +180,29 @@ def test_units_survive_fleetd_kill_and_are_adopted(fleet, web, measured):
     assert machine.systemctl("show", "-P", "InvocationID", unit) == before != "\n"
 
 
+def test_units_keep_running_and_can_be_destroyed_after_a_change_of_directory(fleet):
+    machine = fleet.machines[IDS[0]]
+    names = ("first.service", "second.service")
+    for name in names:
+        (machine.directory / name).write_text(GLOBAL.replace("Global=true", f"MachineID={IDS[0]}"))
+        fleet.ctl("start", str(machine.directory / name))
+    wait_until("both are active", lambda: fleet.placements().keys() >= set(names), TIMEOUT_S)
+    run = machine.systemctl("show", "-P", "InvocationID", names[1])
+
+    def destroy_after_restart(name, directory):
+        machine.systemctl("set-environment", f"FLEET_UNITS_DIRECTORY={directory}")
+        machine.systemctl("kill", "--signal=KILL", "fleet.service")
+        # The old daemon cannot act on this any more, and the new one may not have started yet.
+        fleet.ctl("destroy", name, on=IDS[1])
+        show = ("show", "-P", "LoadState", "-P", "ActiveState", name)
+        gone = ["not-found", "inactive"]
+        wait_until("it is gone", lambda: machine.systemctl(*show).split() == gone, TIMEOUT_S)
+
+    destroy_after_restart(names[0], "/run/fleet/other")
+    assert machine.systemctl("show", "-P", "InvocationID", names[1]) == run != "\n"
+    destroy_after_restart(names[1], "/run/fleet/units")
+
+
 def test_units_of_powered_off_machine_are_rescheduled(fleet, web, measured):
     victim = fleet.machines[IDS[2]]
     victim.kill()

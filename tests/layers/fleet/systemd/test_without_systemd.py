@@ -123,7 +123,7 @@ UNIT = parse("[Service]\nExecStart=/bin/echo café 中\n")
 async def test_written_unit_file_keeps_its_registry_hash(tmp_path):
     files = UnitFileDirectory(str(tmp_path / "new" / "units"))
     assert files.hashes() == {}
-    files.write("a.service", UNIT)
+    files.write("a.service", UNIT.text)
     assert files.hashes() == {"a.service": UNIT.hash}
     assert (tmp_path / "new/units/a.service").stat().st_mode & 0o777 == 0o644
     files.remove("a.service")
