@@ -101,6 +101,30 @@ def test_services_that_start_early_wait_for_their_settings(network, release):
     assert host.run(release.span("cloud-config", "restart kvraft-cloudinit"))[0] == 1
 
 
+def test_etcd2_serves_no_empty_store_while_the_first_document_is_invalid(network, release):
+    host = coreos.lone_host(network, release)
+    document = EARLY_DOCUMENT.replace("early}", "early, data-dir: /var/lib/etcd2/volume}")
+    host.write("cloud-config.yml", document)
+    coreos.apply_at_every_boot(host, release)
+    host.do("systemctl enable --now etcd2 && etcdctl set /greeting hello")
+    wait_until_applied(host)
+    apply_again = release.span("cloud-config", "restart kvraft-cloudinit")
+    host.do("echo '  bad: [' >>/usr/share/oem/cloud-config.yml")
+    assert host.run(apply_again)[0] == 1
+    # The settings of the valid document last until the reboot.
+    assert host.do("systemctl restart etcd2 && etcdctl get /greeting") == "hello\n"
+
+    host.reboot()
+    host.wait_for("journalctl -b -u etcd2 | grep 'not starting etcd2 without its cloud-config'")
+    host.wait_for("test $(systemctl show -P NRestarts etcd2) -ge 2")
+    assert not host.do("ss -Hltn sport = :2379")
+    assert host.do("ls /var/lib/etcd2") == "volume\n"
+
+    host.write("/usr/share/oem/cloud-config.yml", document)
+    paste(host, apply_again)
+    assert host.wait_for("etcdctl get /greeting") == "hello\n"
+
+
 def assert_only_private_address_serves(host):
     wait_until_applied(host)
     assert host.do("ss -Hltn sport = :2379").split()[3::5] == ["10.0.0.1:2379"]
