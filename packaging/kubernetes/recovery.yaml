@@ -5,6 +5,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: kvraft-recovery
+  labels: {app.kubernetes.io/name: kvraft-recovery} # for network-policy.yaml
 spec:
   restartPolicy: Never
   terminationGracePeriodSeconds: 1 # sleep ignores SIGTERM as process 1

@@ -193,10 +193,12 @@ def test_our_manifests_are_valid_and_restricted(
 
     def post(found: Object, status: int) -> Object:
         group = "api" if found["apiVersion"] == "v1" else "apis"
-        path = f"/{group}/{found['apiVersion']}/namespaces/store/{found['kind'].lower()}s"
+        plural = f"{found['kind'].lower()}s".replace("policys", "policies")
+        path = f"/{group}/{found['apiVersion']}/namespaces/store/{plural}"
         return server.retry("POST", f"{path}?fieldValidation=Strict&dryRun=All", found, status)
 
-    others = (KUBERNETES / name for name in ("backup-claim.yaml", "recovery.yaml"))
+    names = ("backup-claim.yaml", "network-policy.yaml", "recovery.yaml")
+    others = (KUBERNETES / name for name in names)
     for found in [*manifests(), *(yaml.safe_load(file.read_text()) for file in others)]:
         post(found, 201)
         assert "unknown field" in post({**found, "spec": {"typo": 1}}, 400)["message"]
