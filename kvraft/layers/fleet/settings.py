@@ -306,11 +306,15 @@ def _read_words(text: str) -> tuple[str, ...]:
 
 def _read_metadata(lines: list[LogLine], text: str) -> dict[str, str]:
     """Parse `role=web, disk=ssd`; pieces without `=` are ignored, and the last value wins."""
-    found = {}
+    found: dict[str, str] = {}
     for piece in filter(None, map(str.strip, text.split(","))):
         name, equals, value = piece.partition("=")
         if equals and name:
-            found[name.strip()] = value.strip()
+            name, value = name.strip(), value.strip()
+            if (earlier := found.get(name, value)) != value:
+                lost = quote(f"{name}={earlier}")
+                _add_warning(lines, f"metadata: {lost} is ignored; each name can have one value")
+            found[name] = value
         else:
             _add_warning(lines, f"metadata: {quote(piece)} is ignored; write NAME=VALUE")
     return found

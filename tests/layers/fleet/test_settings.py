@@ -143,6 +143,8 @@ def test_arguments_other_than_help_and_version_are_rejected():
         ('metadata="a=b"  # comment', {"a": "b"}, ""),
         ('metadata="a=b #1"', {"a": "b #1"}, ""),
         ("metadata=a=b  # comment", {"a": "b  # comment"}, "a comment is read as part of metadata"),
+        ("metadata=role=web, role = db", {"role": "db"}, '"role=web" is ignored'),
+        ("metadata=role=web,role=web", {"role": "web"}, ""),
         ("metadata=a=b,ssd", {"a": "b"}, '"ssd" is ignored'),
     ],
 )
