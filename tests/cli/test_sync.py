@@ -394,3 +394,19 @@ def test_the_password_of_an_https_cluster_is_not_sent_over_http(
     sent = {request.headers.get("Authorization") for request in (*old.seen, *new.seen)}
     assert sent
     assert (basic_auth("root:secret") in sent) is is_sent
+
+
+@pytest.mark.ci
+def test_merge_removes_only_the_copies_of_a_deleted_directory(source, target):
+    target.client.set("/app/mine", "1")
+
+    def delete():
+        for key in ("/app", "/session"):
+            source.client.delete(key, recursive=True)
+        interrupt()
+
+    writer = target.at_next_write(delete)
+    ran = kvraftctl("sync", "--merge", source.url, target.url)
+    writer.join()
+    assert ran.code == 0, ran
+    assert target.keys() == source.keys() | {"/app": None, "/app/mine": "1"}

@@ -9,7 +9,14 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
-from kvraft.client.errors import DidNotHappen, EtcdError, KeyNotFound, OutcomeUnknown, Unauthorized
+from kvraft.client.errors import (
+    DidNotHappen,
+    EtcdError,
+    KeyNotFound,
+    OutcomeUnknown,
+    ReadFailed,
+    Unauthorized,
+)
 from kvraft.client.model import Resync
 from kvraft.core.store.request import Op
 from kvraft.core.store.request import Request as StoreRequest
@@ -18,7 +25,7 @@ from kvraft.core.store.store import Store
 from kvraft.lib.limits import REVISION_BUMP
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings, SourceLostData
-from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
+from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten, parents_of
 from tests.cli.mirror.server import Server
 from tests.support.loops import TIMEOUT_S
 
@@ -477,3 +484,92 @@ async def test_conflicting_directory_stays_when_the_file_is_deleted(pair, live):
         await pair.mirror.stop()
     assert (await pair.target.get("/a/mine")).node.value == "1"
     assert (pair.mirror.status.difference, pair.mirror.status.removals) == (0, 0)
+
+
+@pytest.mark.parametrize("live", [True, False])
+@pytest.mark.parametrize("own", ["/dir/own", "/dir/sub/own", "/dir/_own", "/dir/file/own"])
+@pytest.mark.parametrize("expires", [True, False])
+async def test_own_key_outlives_the_directory_of_the_source(pair, live, own, expires):
+    await pair.source.make_dir("/dir", ttl=10)
+    for key in ("/dir/file", "/dir/sub/file", "/dir/copies/file"):
+        await pair.source.set(key, "copy")
+    await pair.target.set(own, "mine")
+    await pair.mirror.begin(live=live)
+    try:
+        await pair.mirror.wait_drained()
+        await (pair.source.pass_time(10) if expires else pair.source.delete("/dir", recursive=True))
+        assert await pair.mirror.settle(5) == []
+    finally:
+        await pair.mirror.stop()
+    await pair.target.pass_time(1000)
+    assert (await pair.target.get(own)).value == "mine"
+    assert set((await pair.trees())[1]) - {own} == set(parents_of(own))
+
+
+async def test_delete_extra_removes_a_directory_with_its_hidden_keys(pair):
+    pair.configure(delete_extra=True)
+    await pair.source.set("/dir/file", "copy")
+    await pair.target.set("/dir/_own", "mine")
+    async with pair.live():
+        await pair.source.delete("/dir", recursive=True)
+        assert await pair.mirror.settle(5) == []
+    assert await pair.trees() == ({}, {})
+
+
+@pytest.mark.parametrize("becomes_file", [True, False])
+async def test_directory_is_removed_after_a_copy_whose_removal_failed(
+    pair, becomes_file, monkeypatch
+):
+    monkeypatch.setattr("kvraft_cli.mirror.target_writer.FIRST_BACKOFF_S", 0.001)
+    pair.configure(check_s=1e6)
+    await pair.source.set("/a/b/c", "1")
+    failures = [DidNotHappen("not now")]
+
+    def fail_once(request):
+        if request.method == "DELETE" and failures:
+            raise failures.pop()
+
+    pair.target.before = fail_once
+    async with pair.live():
+        await pair.source.delete("/a", recursive=True)
+        if becomes_file:
+            await pair.source.set("/a", "file")
+        await pair.until_same()
+        await pair.mirror.wait_drained()
+    assert (failures, pair.mirror.status.difference) == ([], 0)
+
+
+async def test_own_key_outlives_a_removal_that_takes_longer_than_the_grace(pair):
+    await pair.source.make_dir("/dir", ttl=10)
+    for number in range(100):
+        await pair.source.set(f"/dir/{number}", "copy")
+    await pair.target.set("/dir/own", "mine")
+    delete = pair.target.delete
+
+    async def slow_delete(key, **options):
+        await pair.target.pass_time(1)
+        return await delete(key, **options)
+
+    async with pair.live():
+        pair.target.delete = slow_delete
+        await pair.source.pass_time(10)
+        assert await pair.mirror.settle(5) == []
+    assert set((await pair.trees())[1]) == {"/dir", "/dir/own"}
+
+
+async def test_failed_read_of_a_kept_directory_is_retried(pair, monkeypatch):
+    monkeypatch.setattr("kvraft_cli.mirror.target_writer.FIRST_BACKOFF_S", 0.001)
+    await pair.source.make_dir("/dir", ttl=10)
+    await pair.target.set("/dir/own", "mine")
+    get, failures = pair.target.get, [ReadFailed("no response")]
+
+    async def fail_once(key, **options):
+        if key == "/dir" and failures:
+            raise failures.pop()
+        return await get(key, **options)
+
+    async with pair.live():
+        pair.target.get = fail_once
+        await pair.source.delete("/dir", recursive=True)
+        assert await pair.mirror.settle(5) == []
+    assert (failures, (await get("/dir")).node.ttl) == ([], None)

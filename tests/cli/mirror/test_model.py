@@ -38,10 +38,10 @@ def test_steps_of_different_types_differ():
 @pytest.mark.parametrize(
     ("value", "removal"), [("1", RemoveFile), ("", RemoveFile), (None, Remove)]
 )
-def test_only_a_directory_is_removed_recursively(value, removal):
+def test_removal_of_a_file_differs_from_that_of_a_directory(value, removal):
     watched, reread = (Model("/", {"/a": Entry(value)}) for _ in range(2))
-    assert watched.apply(event("delete", "/a", value=None), 0) == [removal("/a", ("/a",))]
-    assert reread.replace_with(Model("/"), 0) == [removal("/a", ("/a",))]
+    assert watched.apply(event("delete", "/a", value=None), 0) == [removal("/a")]
+    assert reread.replace_with(Model("/"), 0) == [removal("/a")]
 
 
 def test_write_creates_parent_directories():
@@ -58,7 +58,9 @@ def test_write_creates_parent_directories():
 def test_removal_includes_all_descendants():
     followed = model()
     assert followed.apply(event("delete", "/a", value=None), 0) == [
-        Remove("/a", ("/a", "/a/b", "/a/b/c"))
+        RemoveFile("/a/b/c"),
+        Remove("/a/b"),
+        Remove("/a"),
     ]
     assert set(followed.entries) == {"/x"}
     assert followed.apply(event("expire", "/a", value=None), 0) == []
@@ -67,7 +69,8 @@ def test_removal_includes_all_descendants():
 def test_deleting_an_ancestor_of_the_root_removes_the_root():
     followed = Model("/a/b", {"/a/b": Entry(None), "/a/b/c": Entry("1")})
     assert followed.apply(event("delete", "/a", value=None), 0) == [
-        Remove("/a/b", ("/a/b", "/a/b/c"))
+        RemoveFile("/a/b/c"),
+        Remove("/a/b"),
     ]
     assert not followed.entries
 
@@ -90,7 +93,9 @@ def test_hidden_keys_and_keys_outside_the_root_are_ignored():
 def test_file_event_on_a_directory_removes_the_directory():
     followed = model()
     assert followed.apply(event("create", "/a"), 0) == [
-        Remove("/a", ("/a", "/a/b", "/a/b/c")),
+        RemoveFile("/a/b/c"),
+        Remove("/a/b"),
+        Remove("/a"),
         Write("/a"),
     ]
     assert set(followed.entries) == {"/a", "/x"}
@@ -100,7 +105,8 @@ def test_replace_with_returns_the_steps_to_the_newer_tree():
     followed = model()
     newer = {"/a": Entry(None, 50.0), "/x": Entry("3"), "/n": Entry(None), "/n/k": Entry("")}
     assert followed.replace_with(Model("/", newer), 2.0) == [
-        Remove("/a/b", ("/a/b", "/a/b/c")),
+        RemoveFile("/a/b/c"),
+        Remove("/a/b"),
         UpdateTtl("/a"),
         Write("/x"),
         Write("/n"),
@@ -112,17 +118,18 @@ def test_replace_with_returns_the_steps_to_the_newer_tree():
 def test_directory_is_removed_before_a_file_replaces_it():
     followed = Model("/", {"/a": Entry(None), "/a/b": Entry("1")})
     assert followed.replace_with(Model("/", {"/a": Entry("2")}), 0) == [
-        Remove("/a", ("/a", "/a/b")),
+        RemoveFile("/a/b"),
+        Remove("/a"),
         Write("/a"),
     ]
 
 
 def test_removals_are_merged_into_their_topmost_key():
     assert list(removals(["/a/b/c", "/ab", "/a", "/a-b", "/a/b", "/x/y"])) == [
-        Remove("/a", ("/a", "/a/b", "/a/b/c")),
-        Remove("/a-b", ("/a-b",)),
-        Remove("/ab", ("/ab",)),
-        Remove("/x/y", ("/x/y",)),
+        Remove("/a"),
+        Remove("/a-b"),
+        Remove("/ab"),
+        Remove("/x/y"),
     ]
 
 
@@ -135,8 +142,10 @@ def take(pending):
 
 def test_nothing_is_written_below_a_key_that_is_to_be_removed():
     pending = PendingSteps()
-    pending.add([Write("/a/b"), Remove("/a", ("/a", "/a/b")), Write("/a/c"), Write("/x")])
-    assert len(pending) == 3
+    pending.add([Write("/a/b"), RemoveFile("/a/b"), Remove("/a"), Write("/a/c"), Write("/x")])
+    assert len(pending) == 4
+    assert take(pending) == RemoveFile("/a/b")
+    pending.done(RemoveFile("/a/b"))
     assert take(pending) == Remove("/a")
     assert take(pending) == Write("/x")
     assert take(pending) is None
@@ -149,9 +158,11 @@ def test_directory_removal_waits_for_writes_in_progress_below_it():
     pending = PendingSteps()
     pending.add([Write("/a/b")])
     assert take(pending) == Write("/a/b")
-    pending.add([Remove("/a", ("/a", "/a/b")), Write("/a/b")])
+    pending.add([RemoveFile("/a/b"), Remove("/a"), Write("/a/b")])
     assert take(pending) is None
     pending.failed(Write("/a/b"))
+    assert list(pending.ready()) == [RemoveFile("/a/b")]
+    pending.done(RemoveFile("/a/b"))
     assert take(pending) == Remove("/a")
 
 
@@ -195,7 +206,7 @@ def test_follow_tracks_the_keys_of_pending_steps_until_closed():
     pending = PendingSteps()
     pending.add([Write("/before")])
     touched = pending.follow()
-    pending.add([Remove("/gone", ("/gone",)), Write("/now")])
+    pending.add([Remove("/gone"), Write("/now")])
     assert "/before" in touched
     assert "/now" in touched
     assert "/gone/below" in touched
