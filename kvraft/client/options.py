@@ -52,7 +52,7 @@ def tls_files(flag: FlagValue, environ: Mapping[str, str]) -> list[str]:
 
 def for_endpoints(environ: Mapping[str, str], urls: Sequence[str]) -> Mapping[str, str]:
     """Drop etcdctl 3's TLS variables unless a URL is https: they may be another cluster's."""
-    if any(map(_is_https, urls)):
+    if any(map(is_https, urls)):
         return environ
     return {name: text for name, text in environ.items() if name not in _V3_TLS_VARIABLES.values()}
 
@@ -60,10 +60,10 @@ def for_endpoints(environ: Mapping[str, str], urls: Sequence[str]) -> Mapping[st
 def is_downgrade_from_variables(environ: Mapping[str, str], urls: Sequence[str]) -> bool:
     """Whether a URL lacks TLS although the variables' cluster has it, and so is another one's."""
     own = ",".join(environ.get(variable, "") for _, variable in PRECEDENCE)
-    return any(map(_is_https, own.split(","))) and not all(map(_is_https, urls))
+    return any(map(is_https, own.split(","))) and not all(map(is_https, urls))
 
 
-def _is_https(url: str) -> bool:
+def is_https(url: str) -> bool:
     return url.strip().lower().startswith("https:")
 
 

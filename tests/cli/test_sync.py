@@ -1,6 +1,7 @@
 """`sync`: the plan, the copy, the safety checks, and the final verdict."""
 
 import asyncio
+import ssl
 from contextlib import ExitStack
 
 import pytest
@@ -12,6 +13,7 @@ from kvraft.embedded.sync import SyncNode
 from kvraft.lib.http.message import basic_auth
 from kvraft_cli.mirror.engine import Mirror
 from tests.cli.conftest import interrupt, kvraftctl
+from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, http_response
 from tests.support.sockets import closed_url, free_ports
 
@@ -410,3 +412,46 @@ def test_merge_removes_only_the_copies_of_a_deleted_directory(source, target):
     writer.join()
     assert ran.code == 0, ran
     assert target.keys() == source.keys() | {"/app": None, "/app/mine": "1"}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("command", ["sync", "diff"])
+@pytest.mark.parametrize("side", ["source", "target"])
+@pytest.mark.parametrize(
+    ("status", "enabled", "is_named", "is_sent"),
+    [
+        pytest.param(200, False, False, False, id="no auth"),
+        pytest.param(200, True, False, True, id="auth"),
+        pytest.param(200, False, True, True, id="own user"),
+        pytest.param(401, None, False, True, id="gateway with a password"),
+        pytest.param(404, None, False, True, id="gateway for keys"),
+        pytest.param(503, None, False, False, id="outage"),
+    ],
+)
+def test_http_side_without_auth_gets_no_password_beside_an_https_side(
+    tmp_path, monkeypatch, command, side, status, enabled, is_named, is_sent
+):
+    monkeypatch.setattr("kvraft_cli.extra_command.TREE_TIMEOUT_S", 0.0)
+    authority = Authority(tmp_path)
+    files = authority.issue("server", "127.0.0.1")
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(files.cert_file, files.key_file)
+
+    def respond(request):
+        if request.target == "/v2/auth/enable":
+            return http_response(status, {"enabled": enabled})
+        return http_response(404, {"errorCode": 100, "message": "Key not found"})
+
+    with Stub(respond) as plain, Stub(respond, tls=tls) as encrypted:
+        urls = (plain.url, encrypted.url) if side == "source" else (encrypted.url, plain.url)
+        flags = [f"--{side}-user=root:secret"] * is_named
+        flags += ["--dry-run", "--same-ids"] * (command == "sync")
+        access = ["--ca-file", str(authority.file), "-u", "root:secret"]
+        access += ["--total-timeout=1s"] * (status == 503)
+        ran = kvraftctl(*access, command, "--prefix=/a", *flags, *urls)
+    sent = [
+        basic_auth("root:secret") in [request.headers.get("Authorization") for request in stub.seen]
+        for stub in (plain, encrypted)
+    ]
+    assert sent == [is_sent, status != 503]
+    assert (f"{side.upper()}: " in ran.err) is (status == 503)
