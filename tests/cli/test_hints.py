@@ -277,8 +277,6 @@ def test_timeout_hint_suggests_cluster_health_with_the_same_endpoints():
     [
         ("watch --forever /a --recursive", "the arguments are read as `/a --recursive`"),
         ("set /pw --ttl 500 secret", ""),
-        ("set /a 1 --swap-with-index 0", "--swap-with-index 0 compares nothing"),
-        ("rm /a --with-index 0", "--with-index 0 compares nothing"),
         ("set /a 1 --ttl 500 --swap-with-value old", ""),
         ("set --ttl 500 /a -5", ""),
         ("set --ttl 500 -- /a --ttl=9", ""),

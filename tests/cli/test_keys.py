@@ -263,3 +263,28 @@ def test_a_condition_that_the_api_lacks_is_checked_first(words, current, write):
     result = ran_against([current, found()], words)
     assert result.code == (0 if write else 4)
     assert [one.target for one in result.requests[1:]] == ([f"/v2/keys/k{write}"] if write else [])
+
+
+@pytest.mark.parametrize("more", [[], ["--swap-with-value", ""]])
+def test_index_0_matches_only_a_missing_key(target, more):
+    words = ("set", "--swap-with-index", "0", *more, "/k")
+    assert target.ctl(*words, "") == Ran(0, "\n", "")
+    again = target.ctl(*words, "second")
+    assert (again.code, target.keys()) == (4, {"/k": ""})
+    assert "Key already exists" in again.err
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "rm k --with-index 0",
+        "rm k --with-index=0x0 --recursive",
+        "rm k --with-index 0 --with-value v",
+        "rm k --with-index 0 --with-value=",
+        "set k v --swap-with-index 0 --swap-with-value old",
+    ],
+)
+def test_condition_with_index_0_that_cannot_hold_is_rejected(line):
+    result = ran(*line.split())
+    assert (result.code, result.requests) == (1, [])
+    assert "with-index 0 matches " in result.err
