@@ -25,7 +25,7 @@ def ran(*words, typed=b"", node=FILE, action="set"):
         ("get /k/ --quorum", "GET /v2/keys/k/?quorum=true&recursive=false&sorted=false"),
         ("get --sort ../x", "GET /v2/x?quorum=false&recursive=false&sorted=true"),
         ("set k v", "PUT /v2/keys/k value=v"),
-        ("set k v more --ttl 5", "PUT /v2/keys/k ttl=5&value=v"),
+        ("set k v --ttl 5", "PUT /v2/keys/k ttl=5&value=v"),
         ("set k v --ttl 0", "PUT /v2/keys/k value=v"),
         ("set k v --ttl -5", "PUT /v2/keys/k value=v"),
         ("set k v --ttl 0x10", "PUT /v2/keys/k ttl=16&value=v"),
@@ -78,7 +78,7 @@ def test_the_value_may_come_from_stdin():
 def test_keys_and_values_must_be_utf8(command):
     """The server would return replacement characters instead."""
     latin = "Gr\udcfc\udcdfe"  # how Python decodes these bytes in argv
-    invalid = {"the key": ([command, latin, "x"], b"")}
+    invalid = {"the key": ([command, latin], b"x")}
     if command != "mkdir":
         invalid["the value"] = ([command, "k", latin], b"")
         invalid["the value "] = ([command, "k"], b"Gr\xfc\xdfe")
@@ -288,3 +288,40 @@ def test_condition_with_index_0_that_cannot_hold_is_rejected(line):
     result = ran(*line.split())
     assert (result.code, result.requests) == (1, [])
     assert "with-index 0 matches " in result.err
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "set k hello world",
+        "set k hello --ttl 5 world",
+        "set -- k hello -world",
+        "mk k hello world",
+        "mk --in-order k hello world",
+        "update k hello world",
+        "rm --recursive my shop",
+        "rmdir my shop",
+        "mkdir my shop",
+        "setdir d 60",
+    ],
+)
+def test_write_with_an_extra_word_is_rejected_except_under_the_name_etcdctl(line, monkeypatch):
+    result = ran(*line.split())
+    assert (result.code, result.out, result.requests) == (1, "", [])
+    assert "put quotes around an argument that has spaces" in result.err
+    monkeypatch.setattr("kvraft_cli.main.PROGRAM", "etcdctl")
+    result = ran(*line.split())
+    assert (result.code, result.sent) == (0, ran(*line.split()[:-1]).sent)
+    assert result.err.startswith("warning: ignoring the extra arguments: ")
+
+
+def test_updatedir_accepts_the_value_that_its_usage_shows_only_with_a_ttl():
+    result = ran("updatedir", "d", "60")
+    assert (result.code, result.requests) == (1, [])
+    result = ran_against([api_error(404, 100), found()], ["updatedir", "d", "v", "--ttl", "5"])
+    assert (result.code, result.err) == (0, "")
+
+
+def test_empty_extra_argument_is_ignored():
+    """A script's unset variable loses no text."""
+    assert ran("set", "k", "v", "").sent == "PUT /v2/keys/k value=v"
