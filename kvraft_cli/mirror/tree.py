@@ -132,12 +132,13 @@ def _difference_kind(
     return None if abs(ours - theirs) <= tolerance_s else DifferenceKind.TTL
 
 
-def count_replaced(tree: Tree) -> int:
-    """Count the entries with U+FFFD in their key or value.
+def replaced_keys(tree: Tree) -> list[str]:
+    """List the keys with U+FFFD in their name or value.
 
     The API substitutes it for bytes that are not UTF-8, so a copy of such an entry is not exact.
     """
-    return sum(
-        REPLACEMENT_CHAR in key or REPLACEMENT_CHAR in (entry.value or "")
+    return [
+        key
         for key, entry in tree.items()
-    )
+        if REPLACEMENT_CHAR in key or REPLACEMENT_CHAR in (entry.value or "")
+    ]

@@ -58,5 +58,5 @@ def test_diff_reports_that_invalid_utf8_is_not_compared(source, target):
     words = ("diff", "--prefix", "/bytes", source.url, target.url)
     ran = kvraftctl(*words)
     assert (ran.code, ran.out) == (0, "")
-    assert ran.err.startswith("not compared: the invalid UTF-8 in 1 key, ")
+    assert ran.err.startswith("not compared: the invalid UTF-8 in /bytes, ")
     assert kvraftctl(*words, "--quiet") == Ran(0, "", "")

@@ -455,3 +455,27 @@ def test_http_side_without_auth_gets_no_password_beside_an_https_side(
     ]
     assert sent == [is_sent, status != 503]
     assert (f"{side.upper()}: " in ran.err) is (status == 503)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("key", ["/bytes", "/_locks/bytes"])
+def test_value_that_is_not_utf8_is_listed_as_not_copied(source, target, key):
+    source.set_bytes(key, b"\xff")
+    for mode in ("--dry-run", "--once"):
+        ran = kvraftctl("sync", mode, source.url, target.url)
+        assert f"not copied: the invalid UTF-8 in {key}, which " in ran.out
+        assert (ran.code, ran.err, "safe to switch" in ran.out) == (0, "", False)
+
+
+@pytest.mark.ci
+def test_verdict_lists_the_values_that_are_not_utf8_at_the_end(source, target):
+    def change():
+        source.client.set("/corrected", "text")
+        source.set_bytes("/late", b"\xff")
+        interrupt()
+
+    source.set_bytes("/corrected", b"\xff")
+    writer = target.at_next_write(change)
+    ran = kvraftctl("sync", source.url, target.url)
+    writer.join()
+    assert "not copied: the invalid UTF-8 in /late, which " in ran.out

@@ -10,10 +10,10 @@ from kvraft_cli.mirror.tree import (
     Entry,
     clean_key,
     compare,
-    count_replaced,
     flatten,
     is_hidden,
     parents_of,
+    replaced_keys,
 )
 
 NODE = KeyNode(
@@ -83,7 +83,8 @@ def test_key_helpers_clean_paths_list_parents_and_detect_hidden_keys():
 
 
 def test_entries_with_invalid_utf8_are_counted():
-    assert count_replaced({"/a": Entry("\ufffd"), "/b": Entry("x"), "/d\ufffd": Entry(None)}) == 2
+    tree = {"/a": Entry("\ufffd"), "/b": Entry("x"), "/d\ufffd": Entry(None)}
+    assert replaced_keys(tree) == ["/a", "/d\ufffd"]
 
 
 @given(st.dictionaries(st.sampled_from("abcdef"), st.sampled_from("123")))
