@@ -65,3 +65,23 @@ async def test_writes_with_unknown_outcome_are_verified_and_counted_once(monkeyp
     assert importer.written == 41
     assert importer.existing == 0
     assert importer.retries > 0
+
+
+@pytest.mark.asyncio
+async def test_only_keys_that_the_import_has_deleted_are_counted(monkeypatch):
+    monkeypatch.setattr("kvraft_cli.mirror.importer.FIRST_BACKOFF_S", 0.0)
+    failures = [OutcomeUnknown("lost on the way back")]
+
+    def after(request):
+        if failures:
+            raise failures.pop()
+
+    async with Server() as server:
+        for key in ("/unconfirmed", "/plain"):
+            await server.set(key, "1")
+        server.after = after
+        importer = Importer(server, None, time.monotonic)
+        keys = dict.fromkeys(("/unconfirmed", "/plain", "/missing"), Entry("1"))
+        await importer.delete(keys, 1, lambda done: None)
+        assert (await server.get("/")).node.nodes == ()
+    assert (importer.deleted, importer.retries) == (2, 1)
