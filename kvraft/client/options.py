@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from kvraft.client.codec import without_downgrades
+lazy from kvraft.lib.cli.url import is_https
 lazy from kvraft.lib.net import srv
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
@@ -61,10 +62,6 @@ def is_downgrade_from_variables(environ: Mapping[str, str], urls: Sequence[str])
     """Whether a URL lacks TLS although the variables' cluster has it, and so is another one's."""
     own = ",".join(environ.get(variable, "") for _, variable in PRECEDENCE)
     return any(map(is_https, own.split(","))) and not all(map(is_https, urls))
-
-
-def is_https(url: str) -> bool:
-    return url.strip().lower().startswith("https:")
 
 
 def user(flag: FlagValue, environ: Mapping[str, str]) -> str:

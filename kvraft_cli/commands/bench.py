@@ -127,7 +127,7 @@ async def run(context: Context, settings: Settings) -> int:
     workload = Workload(prefix, settings.keys, value, settings.connections, settings.seconds)
     async with (
         connect_given(context, max(RESPONSE_TIMEOUT_S, context.total_timeout_s)) as client,
-        open_pool(context.tls_files()) as pool,
+        open_pool(context.tls_files(), client.endpoints) as pool,
     ):
         await _check_prefix_unused(client, prefix)  # also raises if there is no server
         urls = client.endpoints[:1]

@@ -57,7 +57,7 @@ def run(context: Context, name: str) -> int:
 
 
 async def _check(context: Context, given: dict[str, str | None], name: str) -> Verdict:
-    async with open_pool(context.tls_files()) as pool:
+    async with open_pool(context.tls_files(), list(given)) as pool:
         cluster = _Cluster(pool, given)
         members, endpoints = await cluster.list_members()
         stopping_id = _find_id(members, name)

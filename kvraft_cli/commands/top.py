@@ -83,7 +83,7 @@ def add_arguments(parser: Parser) -> None:
 
 
 async def run(context: Context, settings: Settings) -> int:
-    async with open_pool(context.tls_files()) as pool:
+    async with open_pool(context.tls_files(), list(map(str, context.endpoints()))) as pool:
         poller = _Poller(context, pool)
         if settings.once or settings.json or system.WINDOWS or not context.stdout.isatty():
             await poller.poll()

@@ -148,7 +148,7 @@ async def test_workloads_end_beside_a_server_that_hangs(monkeypatch):
                     writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 
     listening = await asyncio.start_server(serve, "127.0.0.1")
-    async with listening, open_pool(TlsFiles("", "", "")) as pool:
+    async with listening, open_pool(TlsFiles("", "", ""), []) as pool:
         url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
         servers, workload = [make_server(url, (None, None), pool)], Workload("/p", 1, b"v", 1, 100)
         for measured in (

@@ -325,3 +325,15 @@ def test_updatedir_accepts_the_value_that_its_usage_shows_only_with_a_ttl():
 def test_empty_extra_argument_is_ignored():
     """A script's unset variable loses no text."""
     assert ran("set", "k", "v", "").sent == "PUT /v2/keys/k value=v"
+
+
+@pytest.mark.parametrize("line", ["get /k", "export", "top --once", "cluster-health"])
+def test_ca_file_without_a_certificate_is_an_error_only_for_https(target, tmp_path, line):
+    empty = tmp_path / "ca.pem"
+    empty.touch()
+    target.client.set("/k", "v")
+    words = ("--ca-file", str(empty), *line.split())
+    assert target.ctl(*words).code == 0
+    result = kvraftctl("--endpoints", target.url.replace("http:", "https:"), *words)
+    assert result.code != 0
+    assert f"cannot use the CA file {empty}: it contains no certificate" in result.out + result.err

@@ -124,3 +124,8 @@ def parse_endpoint(text: str) -> Url:
         return parse_url(with_scheme(text))
     except UrlError as error:
         raise ConfigError(str(error)) from None
+
+
+def is_https(url: str) -> bool:
+    """Whether an unvalidated URL uses TLS."""
+    return url.strip().lower().startswith("https:")

@@ -16,6 +16,7 @@ from kvraft.core.storage import PosixFiles
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import ForeignData, KvraftError
+from kvraft.lib.cli.url import is_https
 from kvraft.lib.files import with_read_only_advice
 from kvraft.lib.go.url import with_scheme
 from kvraft.lib.net.tls import command_context
@@ -80,7 +81,8 @@ def connection_settings(
 
     endpoints = _resolve_endpoints(parser, flag)
     tls_files = options.tls_files(flag, options.for_endpoints(os.environ, endpoints))
-    context = command_context(*tls_files) if any(tls_files) else None
+    needs_ca = all(map(is_https, endpoints))
+    context = command_context(*tls_files, needs_ca=needs_ca) if any(tls_files) else None
     # A user in a URL is more specific than a variable.
     user = options.user(flag, {} if any("@" in url for url in endpoints) else os.environ)
     if user and ":" not in user:

@@ -21,7 +21,7 @@ PUT = put("/a", Entry("1"), None, new=True)
 
 @asynccontextmanager
 async def writer_to(url):
-    async with open_pool(("", "", "")) as pool:
+    async with open_pool(("", "", ""), [url]) as pool:
         yield BulkWriter(lambda: make_server(url, ("root", "secret"), pool))
 
 

@@ -92,13 +92,15 @@ def test_short_key_is_rejected(tmp_path: Path) -> None:
 
 def test_key_of_another_certificate_is_rejected(authority: Authority) -> None:
     files = authority.issue("a")._replace(key_file=authority.issue("b").key_file)
-    assert load_error(files) == "tls: private key does not match public key"
+    pair = f"[key: {files.key_file}, cert: {files.cert_file}]"
+    assert load_error(files) == f"tls: private key does not match public key {pair}"
 
 
 def test_key_of_another_type_is_rejected(authority: Authority) -> None:
     other = authority.issue("b", key_type=trustme.KeyType.RSA)
     files = authority.issue("a")._replace(key_file=other.key_file)
-    assert load_error(files) == "tls: private key type does not match public key type"
+    pair = f"[key: {files.key_file}, cert: {files.cert_file}]"
+    assert load_error(files) == f"tls: private key type does not match public key type {pair}"
 
 
 def test_empty_or_swapped_files_are_rejected(authority: Authority, tmp_path: Path) -> None:
@@ -106,10 +108,10 @@ def test_empty_or_swapped_files_are_rejected(authority: Authority, tmp_path: Pat
     empty = tmp_path / "empty"
     empty.touch()
     assert load_error(files._replace(cert_file=str(empty))) == (
-        "tls: failed to find any PEM data in certificate input"
+        f"{empty}: tls: failed to find any PEM data in certificate input"
     )
     assert load_error(files._replace(key_file=str(empty))) == (
-        "tls: failed to find any PEM data in key input"
+        f"{empty}: tls: failed to find any PEM data in key input"
     )
     assert "may have been switched" in load_error(
         files._replace(cert_file=files.key_file, key_file=files.cert_file)
