@@ -40,7 +40,8 @@ def application_help() -> str:
 
 
 def group_help(group: Group) -> str:
-    return _overview(f"{PROGRAM} {group.name}", group.summary, group.commands, (HELP,))
+    commands = group.commands if PROGRAM == "etcdctl" else (*group.commands, *group.extra)
+    return _overview(f"{PROGRAM} {group.name}", group.summary, commands, (HELP,))
 
 
 def overview(commands: Sequence[Command | Group]) -> str:
@@ -74,7 +75,9 @@ def command_help(command: Command, group: Group | None = None) -> str:
 
 
 def short_group_help(group: Group) -> str:
-    """The output of `help GROUP`, which is shorter than that of `GROUP help`."""
+    """The output of `help GROUP`, which is shorter than that of `GROUP help` in etcdctl."""
+    if group.extra and PROGRAM != "etcdctl":
+        return group_help(group)
     name = f"{PROGRAM} {group.name}"
     return f"NAME:\n{INDENT}{name} - {group.summary}\n\nUSAGE:\n{INDENT}{name} [arguments...]\n"
 

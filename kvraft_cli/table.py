@@ -23,8 +23,8 @@ class Group(NamedTuple):
     name: str
     summary: str
     commands: tuple[Command, ...]
-    # etcdctl lacks the `extra` commands. A group's help equals etcdctl's, so it lists these
-    # only on a terminal.
+    # etcdctl lacks the `extra` commands, so the help omits them under that name.
+    # A group without a subcommand also prints exactly etcdctl's text.
     extra: tuple[Command, ...] = ()
 
 

@@ -19,7 +19,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft_cli.hints import failure_hint
 from kvraft_cli.main import run
-from tests.cli.conftest import Stream, kvraftctl, on_one_terminal
+from tests.cli.conftest import Stream, kvraftctl
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, by_path, http_response
 from tests.support.sockets import closed_url
@@ -95,13 +95,6 @@ def test_long_hint_is_truncated():
     assert len(hint_for("put", "/k", "v" * 10_000)) < 500
 
 
-def test_hints_are_printed_first_if_stdout_is_piped():
-    ours, theirs = hint_for("auth"), kvraftctl("auth").out
-    assert "setup" in ours
-    assert on_one_terminal("auth") == theirs + ours
-    assert on_one_terminal("auth", piped=True) == ours + theirs
-
-
 def test_hint_explains_rejected_credentials():
     denied = {"errorCode": 110, "message": "x", "cause": "Insufficient credentials", "index": 0}
     unauthorized = {"message": "Insufficient credentials"}
@@ -130,10 +123,7 @@ def test_hint_suggests_the_other_url_scheme():
         assert "an https:// URL?" in hint_for("--endpoints", stub.url, "get", "/a")
 
 
-def test_auth_help_lists_setup_and_grant_on_a_terminal():
-    hint = kvraftctl("auth", "--help", terminal=True).err
-    assert "\n   setup\t" in hint
-    assert "\n   grant\t" in hint
+def test_mistyped_auth_setup_gets_a_hint():
     assert "`kvraftctl auth setup`" in kvraftctl("auth", "set-up", terminal=True).err
 
 

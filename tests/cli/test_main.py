@@ -175,7 +175,8 @@ TEXTS = {
     "|help|h|--help|-h|--help get|help --help=0|--": APPLICATION,
     "--version|-v|--version get /x|-v bogus|-version=true": VERSIONS,
     "help get|h get|get -h|get --help|get /x -h|--debug help get": GET,
-    "auth|auth -h|auth --help|auth help|auth h|auth -h enable": group_help(AUTH),
+    "auth -h|auth --help|auth help|auth h|help auth|auth -h enable": group_help(AUTH),
+    "auth": group_help(AUTH._replace(extra=())),
     "auth enable -h|auth help enable|auth h enable|auth enable --help": ENABLE,
 }
 
@@ -306,9 +307,9 @@ def test_empty_command_name_prints_all_commands_and_options():
 
 
 def test_help_for_a_command_group_prints_only_name_and_usage():
-    assert output_of("help", "auth") == (
-        f"NAME:\n   {PROGRAM} auth - enable or disable authentication\n\n"
-        f"USAGE:\n   {PROGRAM} auth [arguments...]\n"
+    assert output_of("help", "user") == (
+        f"NAME:\n   {PROGRAM} user - list, add, change and remove users\n\n"
+        f"USAGE:\n   {PROGRAM} user [arguments...]\n"
     )
 
 
@@ -344,6 +345,14 @@ def test_extra_commands_have_help_but_are_not_listed_under_the_name_etcdctl(monk
         assert output_of("help", command.name) == helped
         assert f"   {command.name}\t" not in application_help()
         assert command.name not in {command.name for command in COMMANDS}
+
+
+@pytest.mark.parametrize("program", ["kvraftctl", "etcdctl"])
+def test_auth_help_lists_the_extra_commands_except_under_the_name_etcdctl(monkeypatch, program):
+    monkeypatch.setattr("kvraft_cli.help_text.PROGRAM", program)
+    text = output_of("auth", "--help")
+    for name in ("setup", "grant", "revoke", "remove"):
+        assert (f"\n   {name}\t" in text) is (program == "kvraftctl")
 
 
 def test_a_command_gets_its_flags_and_arguments(monkeypatch):
