@@ -68,6 +68,7 @@ def test_own_names_override_merged_ones():
         ("_a: 1", {}, "invalid name"),
         ("a: 1\nb: !include b.yaml", {}, "line 2: the tag .!include. is not supported"),
         ("- a", {}, "top level"),
+        (" a: 1\nb: 2", {}, "line 2: the document has ended"),
         ("a: 1\n---\nb: 2", {}, "line 2: a second document"),
         ("a:\n\tb: 1", {}, "line 2: .* tab"),
         ("a: !!binary /w==", {}, "not text"),

@@ -63,6 +63,13 @@ HEADER = "#cloud-config\n"
             ),
         ),
         ('write_files:\n- path: "/a\\0"\n', "3: error: invalid value /a\0"),
+        (
+            " hostname: a\ncoreos: {}\n",
+            (
+                "3: error: the document has ended before this text; check the indentation and "
+                "brackets above"
+            ),
+        ),
         ("hostname: a\n---\nhostname: b\n", "3: warning: only the first document is read"),
     ],
 )

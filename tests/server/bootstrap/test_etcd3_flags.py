@@ -151,6 +151,7 @@ def test_config_file_must_not_drop_a_ca(side, name):
         ("name: {a: b}", "name takes a value"),
         ("\nsnapshot-count: many", 'line 2: invalid value "many" for snapshot-count'),
         pytest.param("#" * (2 << 20), "larger than", id="large"),
+        (" name: a\ndata-dir: d", "line 2: the document has ended"),
     ],
 )
 def test_invalid_config_file_is_rejected(config, text, error):

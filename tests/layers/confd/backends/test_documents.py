@@ -51,6 +51,7 @@ def test_maps_and_lists_are_flattened_to_key_paths():
     ("data", "message"),
     [
         (b"a: 1\nb: ]", "a.yaml: line 2: did not find expected node content"),
+        (b" a: 1\nb: 2", "a.yaml: line 2: the document has ended"),
         (b"- a", "a.yaml: the top level of the document must be a map"),
         (b"a", "a.yaml: the top level of the document must be a map"),
         (b"a: &a [*a]", "a.yaml: line 1: the value of &a contains itself"),
