@@ -2,8 +2,8 @@
 
 Every scalar keeps its text: `off` and `0644` are strings unless the schema expects a boolean or a
 number. In keys, `-` and `_` are equivalent. Repeated keys are handled as in coreos-cloudinit: lists
-are concatenated, sections are merged, and otherwise the last value wins. Pure. See `schema` for the
-keys.
+are concatenated, sections are merged, and otherwise the last value wins. That includes the keys
+that `<<` merges, which come first. Pure. See `schema` for the keys.
 """
 
 from collections import defaultdict
@@ -81,7 +81,7 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    root, second_document_line = reader.read(text, MAX_VALUES)
+    root, second_document_line, _ = reader.read(text, MAX_VALUES)
     found = _to_item(root, "", root.line)
     return (EMPTY if found.kind == NULL else found)._replace(
         second_document_line=second_document_line

@@ -50,9 +50,17 @@ def test_encodings_line_endings_comments_and_blanks_do_not_matter(encoding, newl
     assert files(saved("\n# nothing\n")) == files(saved("\n"), True) == {}
 
 
-def test_own_names_override_merged_ones():
-    text = "base: &base {a: 1, b: 1}\nweb:\n  a: 2\n  <<: *base\n"
-    assert json.loads(files(text)["web"]) == {"a": 2, "b": 1}
+@pytest.mark.parametrize(
+    "text",
+    [
+        "base: &base {a: 1, b: 1}\nweb: &web\n  a: 2\n  <<: *base\neu: {<<: *web}",
+        "web: &web\n  <<: &base\n    a: 1\n    b: 1\n  a: 2\neu: {<<: *web}",
+        "{base: &base {a: 1, b: 1}, web: &web {<<: *base, a: 2}, eu: {<<: *web}}",
+    ],
+)
+def test_own_names_override_merged_ones(text):
+    found = files(text)
+    assert json.loads(found["web"]) == json.loads(found["eu"]) == {"a": 2, "b": 1}
 
 
 @pytest.mark.parametrize(
@@ -60,7 +68,9 @@ def test_own_names_override_merged_ones():
     [
         ("a: {b: no}", {}, "/s/a.b: no is ambiguous"),
         ("a: 0644", {}, "0644 is ambiguous"),
-        ("a: 1\na: 2", {}, "occurs twice"),
+        ("a: 1\na: 2", {}, "line 2: .* occurs twice in one map, first in line 1"),
+        ("<<: {a: 1, a: 2}\na: 3", {}, "occurs twice"),
+        ('{"a": 1, "a": 2}', {"is_json": True}, "occurs twice"),
         ("a: 1\na/b: 2", {"as_tree": True}, "two entries need the key /s/a"),
         ("a/b: 1\na: 2", {"as_tree": True}, "two entries need the key /s/a"),
         ("../a: 1", {"as_tree": True}, "invalid name"),

@@ -191,6 +191,12 @@ def test_key_without_effect_in_etcd_is_ignored_with_a_warning(config, text, same
     assert re.search(warning, line)
 
 
+def test_own_key_overrides_a_merged_one_without_a_warning(config):
+    found = parsed(config("data-dir: own\n<<: {data-dir: base, name: a}"))
+    assert (found.data_dir, found.name) == ("own", "a")
+    assert not [line for line in warnings_of(found) if "no effect in etcd" in line]
+
+
 def test_keys_match_in_any_case_as_in_etcd(config):
     found = parsed(config("Data-Dir: d\nPeer-Transport-Security: {CLIENT-CERT-AUTH: true}"))
     assert (found.data_dir, found.peer_tls.client_cert_auth) == ("d", True)
