@@ -55,6 +55,7 @@ def test_encodings_line_endings_comments_and_blanks_do_not_matter(encoding, newl
     [
         "base: &base {a: 1, b: 1}\nweb: &web\n  a: 2\n  <<: *base\neu: {<<: *web}",
         "web: &web\n  <<: &base\n    a: 1\n    b: 1\n  a: 2\neu: {<<: *web}",
+        "base: &base {a: 1, b: 1}\nweb: &web\n  !!merge <<: *base\n  a: 2\neu: {<<: *web}",
         "{base: &base {a: 1, b: 1}, web: &web {<<: *base, a: 2}, eu: {<<: *web}}",
     ],
 )
