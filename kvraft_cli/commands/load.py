@@ -11,9 +11,9 @@ from kvraft_cli.tree_import import DEFAULT_CONCURRENCY, TreeImport, add_import_s
 lazy from kvraft_cli.context import Context
 
 EPILOG: Final = """\
-A file whose name ends in .json is read as JSON, and any other as YAML. The whole file is validated
-before the first write. Keys that already have the right value are skipped, so the same command
-completes an interrupted load. Other values are overwritten.
+A file whose name ends in .json must be JSON; any other may also be YAML. The whole file is
+validated before the first write. Keys that already have the right value are skipped, so the same
+command completes an interrupted load. Other values are overwritten.
 
 examples:
   kvraftctl load --layout json flags.yaml /flags              for a mapping in Python

@@ -50,6 +50,14 @@ def test_encodings_line_endings_comments_and_blanks_do_not_matter(encoding, newl
     assert files(saved("\n# nothing\n")) == files(saved("\n"), True) == {}
 
 
+def test_json_means_the_same_under_any_name():
+    text = '{"a": 1.0E7, "b": 5e8, "c": "x \u2028 y"}'
+    assert (
+        files(text) == files(text, is_json=True) == {"a": "1.0e7", "b": "5e8", "c": '"x \u2028 y"'}
+    )
+    assert files('{"a": 5e8, b: c}  # YAML') == {"a": '"5e8"', "b": '"c"'}
+
+
 @pytest.mark.parametrize(
     "text",
     [
