@@ -22,7 +22,9 @@ from kvraft.layers.confd.backends.listing import BackendError, Change, Closed
         ("-0.0", "-0"),
         (".inf", "+Inf"),
         ("2016-01-02", "2016-01-02"),
-        ("123456789012345678901234567890", "123456789012345680000000000000"),
+        ("0644", "420"),
+        ("08", "8"),
+        ("1.0e+21", "1000000000000000000000"),
         ("18446744073709551615", "18446744073709551615"),
         ("2222:22", "2222:22"),
         ("0o17", "15"),
@@ -34,6 +36,13 @@ from kvraft.layers.confd.backends.listing import BackendError, Change, Closed
 )
 def test_scalars_are_formatted_as_in_confd(text, value):
     assert parse("a.yaml", f"a: {text}".encode()) == {"/a": value}
+
+
+@pytest.mark.parametrize(
+    "digits", ["108234567890123456789", "-9223372036854775809", "098765432109876543", "9" * 400]
+)
+def test_long_integer_keeps_its_digits(digits):
+    assert parse("a.yaml", f"a: {digits}".encode()) == {"/a": digits}
 
 
 def test_maps_and_lists_are_flattened_to_key_paths():
