@@ -6,6 +6,7 @@ deleted after the writes, so that a reader of a renamed setting always finds one
 
 import asyncio
 import contextlib
+import re
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -36,6 +37,8 @@ lazy from kvraft_cli.context import Context
 
 # The default of --concurrency. It is high, because concurrent writes share fsyncs.
 DEFAULT_CONCURRENCY: Final = 128
+# This is the name of a list's item. In-order keys differ by their leading zeros.
+_ITEM_NAME: Final = re.compile("0|[1-9][0-9]*")
 
 
 def add_import_switches(parser: Parser) -> None:
@@ -57,16 +60,22 @@ class TreeImport:
         self._roots = roots
         self._wanted: Tree = {}
         self._expired: Collection[str] = ()
+        self._lists: Collection[str] = ()
         # What the server holds under the wanted keys: values, and None for directories.
         self._existing: dict[str, str | None] = {}
         # The keys with the right value that expire on only one side.
         self._other_ttls: set[str] = set()
-        self._extra: Tree = {}  # what --delete removes
+        self._extra: Tree = {}  # the keys to delete
 
-    async def run(self, wanted: Tree, expired: Collection[str] = ()) -> int:
-        """Import the keys, and return the exit code. `expired` keys are left as they are."""
+    async def run(
+        self, wanted: Tree, expired: Collection[str] = (), lists: Collection[str] = ()
+    ) -> int:
+        """Import the keys, and return the exit code. `expired` keys are left as they are.
+
+        Each directory in `lists` is one value, so its items are replaced even without --delete.
+        """
         settings = self._settings
-        self._wanted, self._expired = wanted, expired
+        self._wanted, self._expired, self._lists = wanted, expired, lists
         if settings.delete and not any(self._is_listed(k) for k in wanted if not wanted[k].is_dir):
             raise CommandFailed(
                 f"--delete: the file has no values for {self._roots[0]}, so nothing was changed; "
@@ -123,8 +132,16 @@ class TreeImport:
             elif key == self._roots[0]:
                 if entry.expires_at is not None:
                     self._other_ttls.add(key)
-            elif self._settings.delete and self._is_listed(key) and not self._is_skipped(key):
+            elif self._is_replaced(key) and self._is_listed(key) and not self._is_skipped(key):
                 self._extra[key] = entry
+
+    def _is_replaced(self, key: str) -> bool:
+        """Whether the key must go if the file lacks it: with --delete, or within a list's item."""
+        return self._settings.delete or any(
+            _ITEM_NAME.fullmatch(key[len(parent) + 1 :].partition("/")[0])
+            for parent in parents_of(key)
+            if parent in self._lists
+        )
 
     def _is_skipped(self, key: str) -> bool:
         """Whether the key is in a directory that stays, although the file has a value there."""
@@ -177,7 +194,9 @@ class TreeImport:
             count += 1
         for key in sorted(self._extra, key=sort_key):
             write(f"delete {key} {_quoted(self._extra[key].value)}\n")
-        deleted = f", and {len(self._extra)} deleted" if self._settings.delete else ""
+        deleted = (
+            f", and {len(self._extra)} deleted" if self._settings.delete or self._extra else ""
+        )
         write(f"dry run: {plural(count, 'key')} would be written{deleted}\n")
 
     async def _write(self) -> Importer | None:
@@ -210,7 +229,7 @@ class TreeImport:
         return importer
 
     def _report_interruption(self, importer: Importer, count: int) -> None:
-        deleted = f", {importer.deleted} deleted" if self._settings.delete else ""
+        deleted = f", {importer.deleted} deleted" if self._settings.delete or self._extra else ""
         self._say(
             f"{self._program}: interrupted: {importer.written} of {count} keys written{deleted}; "
             "run the same command again to resume"

@@ -6,7 +6,6 @@ from typing import Final
 
 from kvraft_cli.extra_command import CommandFailed, Parser, Settings, connect, parse_key
 from kvraft_cli.mirror import settings_file
-from kvraft_cli.mirror.tree import Tree
 from kvraft_cli.tree_import import DEFAULT_CONCURRENCY, TreeImport, add_import_switches
 lazy from kvraft_cli.context import Context
 
@@ -40,12 +39,13 @@ def add_arguments(parser: Parser) -> None:
 
 
 async def run(context: Context, settings: Settings) -> int:
-    wanted = _read(context, settings)
+    content = _read(context, settings)
     async with connect(context) as client:
-        return await TreeImport("load", context, settings, client, [settings.key]).run(wanted)
+        tree_import = TreeImport("load", context, settings, client, [settings.key])
+        return await tree_import.run(content.tree, lists=content.lists)
 
 
-def _read(context: Context, settings: Settings) -> Tree:
+def _read(context: Context, settings: Settings) -> settings_file.Content:
     name: str = settings.file
     with contextlib.ExitStack() as stack:
         file = context.stdin.buffer if name == "-" else stack.enter_context(Path(name).open("rb"))

@@ -80,6 +80,39 @@ def test_empty_file_deletes_nothing(target, text):
     assert target.keys() == {"/s": None, "/s/a": "0"}
 
 
+def values(member):
+    return {key: value for key, value in member.keys().items() if value is not None}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "items"),
+    [
+        ("[ann, bob, eve]", "[ann, bob]", {"0": "ann", "1": "bob"}),
+        ("[ann, bob]", "[]", {}),
+        ("[ann, bob]", "[~, bob]", {"1": "bob"}),
+        ("[{name: ann, admin: true}, {name: bob}]", "[{name: bob}]", {"0/name": "bob"}),
+        ("[[a, b], [c]]", "[[a]]", {"0/0": "a"}),
+    ],
+)
+def test_list_is_replaced_whole_and_other_keys_stay(target, before, after, items):
+    others = dict.fromkeys(("/s/l/note", "/s/l/007", "/s/l/old/1", "/s/map/1", "/s/l2/5"), "x")
+    for key, value in others.items():
+        target.client.set(key, value)
+    assert load(target, f"l: {before}").code == 0
+    assert load(target, f"l: {after}\nmap: {{0: x}}").code == 0
+    wanted = {f"/s/l/{name}": value for name, value in items.items()}
+    assert values(target) == wanted | others | {"/s/map/0": "x"}
+
+
+def test_leftover_item_is_previewed(target):
+    assert load(target, "l: [a, b]").code == 0
+    assert load(target, "l: [a]", "--dry-run").out.splitlines() == [
+        'delete /s/l/1 "b"',
+        "dry run: 0 keys would be written, and 1 deleted",
+    ]
+    assert values(target) == {"/s/l/0": "a", "/s/l/1": "b"}
+
+
 def test_file_at_the_key_itself_is_kept(target):
     target.client.set("/s", "0")
     assert load(target, "a: 1", "--dry-run").code == load(target, "a: 1", "--delete").code == 1

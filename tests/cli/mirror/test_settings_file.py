@@ -12,7 +12,7 @@ from kvraft_cli.mirror.settings_file import MAX_FORM_BYTES, BadSettings, parse
 
 def files(text, is_json=False, as_tree=False):
     data = text.encode() if isinstance(text, str) else text
-    tree = parse(data, "/s", is_json=is_json, as_tree=as_tree)
+    tree = parse(data, "/s", is_json=is_json, as_tree=as_tree).tree
     return {key[3:]: entry.value for key, entry in tree.items() if not entry.is_dir}
 
 
