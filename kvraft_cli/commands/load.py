@@ -4,7 +4,7 @@ import contextlib
 from pathlib import Path
 from typing import Final
 
-from kvraft_cli.extra_command import CommandFailed, Parser, Settings, connect, parse_key
+from kvraft_cli.extra_command import CommandFailed, Parser, Settings, connect, parse_key, print_line
 from kvraft_cli.mirror import settings_file
 from kvraft_cli.tree_import import DEFAULT_CONCURRENCY, TreeImport, add_import_switches
 lazy from kvraft_cli.context import Context
@@ -40,6 +40,13 @@ def add_arguments(parser: Parser) -> None:
 
 async def run(context: Context, settings: Settings) -> int:
     content = _read(context, settings)
+    long_lists = [key for key, length in content.lists.items() if length > 10]
+    if long_lists and not settings.quiet:
+        print_line(
+            context.stderr,
+            f"note: the list {long_lists[0]} has more than 10 items, and confd's gets and ls sort "
+            "10 before 2; render it in order with seq, as in docs/confd.md#lists",
+        )
     async with connect(context) as client:
         tree_import = TreeImport("load", context, settings, client, [settings.key])
         return await tree_import.run(content.tree, lists=content.lists)

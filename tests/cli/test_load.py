@@ -113,6 +113,13 @@ def test_leftover_item_is_previewed(target):
     assert values(target) == {"/s/l/0": "a", "/s/l/1": "b"}
 
 
+def test_list_that_sorts_out_of_order_gets_a_note(target):
+    ten, eleven = (f"l: {list(range(length))}" for length in (10, 11))
+    assert "/s/l has more than 10 items" in load(target, eleven).err
+    assert "note" not in load(target, ten).err
+    assert load(target, eleven, "--quiet").err == ""
+
+
 def test_file_at_the_key_itself_is_kept(target):
     target.client.set("/s", "0")
     assert load(target, "a: 1", "--dry-run").code == load(target, "a: 1", "--delete").code == 1
