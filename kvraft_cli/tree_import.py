@@ -47,6 +47,10 @@ def add_import_switches(parser: Parser) -> None:
     add_switch(parser, "-q --quiet", "print only errors")
 
 
+def is_listed(key: str, root: str) -> bool:
+    return is_within(key, root) and not is_hidden(key, root)
+
+
 class TreeImport:
     """One import. The listings of `roots` cover its keys, and --delete applies to the first."""
 
@@ -76,11 +80,6 @@ class TreeImport:
         """
         settings = self._settings
         self._wanted, self._expired, self._lists = wanted, expired, lists
-        if settings.delete and not any(self._is_listed(k) for k in wanted if not wanted[k].is_dir):
-            raise CommandFailed(
-                f"--delete: the file has no values for {self._roots[0]}, so nothing was changed; "
-                "to delete all keys there, use `kvraftctl rm --recursive`"
-            )
         await self._read_server()
         conflicts = [key for key, value in self._existing.items() if value != wanted[key].value]
         self._check_conflicts(conflicts)
@@ -104,9 +103,6 @@ class TreeImport:
 
     def _say(self, text: str) -> None:
         print_line(self._context.stderr, text)
-
-    def _is_listed(self, key: str) -> bool:
-        return is_within(key, self._roots[0]) and not is_hidden(key, self._roots[0])
 
     async def _read_server(self) -> None:
         self._existing, self._other_ttls, self._extra = {}, set(), {}
@@ -132,11 +128,13 @@ class TreeImport:
             elif key == self._roots[0]:
                 if entry.expires_at is not None:
                     self._other_ttls.add(key)
-            elif self._is_replaced(key) and self._is_listed(key) and not self._is_skipped(key):
+            elif self._is_replaced(key) and not self._is_skipped(key):
                 self._extra[key] = entry
 
     def _is_replaced(self, key: str) -> bool:
         """Whether the key must go if the file lacks it: with --delete, or within a list's item."""
+        if not is_listed(key, self._roots[0]):
+            return False
         return self._settings.delete or any(
             _ITEM_NAME.fullmatch(key[len(parent) + 1 :].partition("/")[0])
             for parent in parents_of(key)

@@ -40,6 +40,11 @@ def add_arguments(parser: Parser) -> None:
 
 async def run(context: Context, settings: Settings) -> int:
     content = _read(context, settings)
+    if settings.delete and content.is_empty:
+        raise CommandFailed(
+            "--delete: the file is empty, so nothing was changed; "
+            f"to delete all keys below {settings.key}, write {{}} into it"
+        )
     long_lists = [key for key, length in content.lists.items() if length > 10]
     if long_lists and not settings.quiet:
         print_line(

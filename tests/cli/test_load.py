@@ -71,13 +71,20 @@ def test_delete_uses_the_bulk_writer(target, monkeypatch):
     assert target.keys() == {"/s": None, "/s/x": "1"}
 
 
-@pytest.mark.parametrize("text", ["", "# nothing\n", "{}", "a:\n"])
+@pytest.mark.parametrize("text", ["", "\n", "# nothing\n", "---\n", "null"])
 def test_empty_file_deletes_nothing(target, text):
     target.client.set("/s/a", "0")
     ran = load(target, text, "--delete")
-    assert (ran.code, "the file has no values" in ran.err) == (2, True)
+    assert (ran.code, "the file is empty" in ran.err) == (2, True)
     assert load(target, text).code == 0
     assert target.keys() == {"/s": None, "/s/a": "0"}
+
+
+@pytest.mark.parametrize(("text", "layout"), [("{}", "json"), ("{}", "tree"), ("a: []", "tree")])
+def test_map_without_values_deletes_the_last_key(target, text, layout):
+    target.client.set("/s/old", "0")
+    assert load(target, text, "--delete", layout=layout).code == 0
+    assert target.keys() == {"/s": None}
 
 
 def values(member):
