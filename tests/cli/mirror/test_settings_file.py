@@ -56,6 +56,7 @@ def test_json_means_the_same_under_any_name():
         files(text) == files(text, is_json=True) == {"a": "1.0e7", "b": "5e8", "c": '"x \u2028 y"'}
     )
     assert files('{"a": 5e8, b: c}  # YAML') == {"a": '"5e8"', "b": '"c"'}
+    assert files('{"a": //host/share}') == {"a": '"//host/share"'}
 
 
 @pytest.mark.parametrize(
@@ -92,8 +93,12 @@ def test_own_names_override_merged_ones(text):
         ("a:\n\tb: 1", {}, "line 2: .* tab"),
         ("a: !!binary /w==", {}, "not text"),
         (b"a: \xe9", {}, "save the file as UTF-8"),
-        ('{"a": 1, // note\n}', {"is_json": True}, "line 1: invalid JSON"),
-        ('{"a": NaN}', {"is_json": True}, "NaN is ambiguous"),
+        ('{"a": 1, // note\n}', {"is_json": True}, "line 1: invalid JSON: comments are not"),
+        ('# note\n{"a": 1}', {"is_json": True}, "line 1: invalid JSON: comments are not"),
+        ('{"a": 1\n"b": 2}', {"is_json": True}, "line 2: invalid JSON: Expecting ','"),
+        ('{"a": 1 // note\n}', {}, "line 1: invalid JSON: comments are not"),
+        ("a: -.inf", {}, "JSON has no number for -.inf"),
+        ('{"a": NaN}', {"is_json": True}, "JSON has no number for NaN"),
         pytest.param("[" * 10**5, {"is_json": True}, "nested too deeply", id="deep"),
         pytest.param(f"{'a/' * 128}a: 1", {"as_tree": True}, "128 components", id="path"),
         pytest.param(
