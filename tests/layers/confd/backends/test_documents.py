@@ -72,6 +72,16 @@ def test_invalid_document_raises_backend_error(data, message):
         parse("a.yaml", data)
 
 
+def test_second_document_gets_one_warning(tmp_path, caplog):
+    (tmp_path / "a.yaml").write_text("a: 1\n---\na: [")
+    (tmp_path / "b.yaml").write_text("---\nb: 1\n---\n")
+    backend = Documents([str(tmp_path)], "*")
+    for _ in range(2):
+        assert backend.read(["/"]).values == {"/a": "1", "/b": "1"}
+    (warning,) = caplog.messages
+    assert "a.yaml: line 2: only the first document is read" in warning
+
+
 def test_value_count_and_total_key_length_are_limited(monkeypatch):
     monkeypatch.setattr(documents, "MAX_FILE_VALUES", 50)
     monkeypatch.setattr(documents, "MAX_KEYS_CHARS", 5000)
