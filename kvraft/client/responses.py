@@ -25,7 +25,7 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 from kvraft.client import codec
-from kvraft.client.codec import INDEX_HEADER
+from kvraft.client.codec import INDEX_HEADER, header_number
 from kvraft.client.errors import (
     EXCERPT_BYTES,
     AuthError,
@@ -95,12 +95,6 @@ def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
     except InvalidResponse as error:
         kind = OutcomeUnknown if changes else ReadFailed
         raise kind(f"invalid response from {response.endpoint}: {error}") from error
-
-
-def header_number(headers: Mapping[str, str], name: str) -> int:
-    """Parse a header as a number; 0 if it is missing or not numeric."""
-    text = headers.get(name, "")
-    return int(text) if text.isascii() and text.isdecimal() else 0
 
 
 # --- failures ---------------------------------------------------------------------------

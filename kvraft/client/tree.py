@@ -12,13 +12,10 @@ files are those that the store had at `index`, as far as the watch has reported.
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Final
 
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.requests import stored_key
-
-REMOVING: Final = frozenset(("delete", "compareAndDelete", "expire"))
-"""The actions that remove a key, and everything below it."""
+from kvraft.client.resumption import REMOVING
 
 
 class Tree:
@@ -111,35 +108,3 @@ def parent_of(key: str) -> str:
 def is_within(key: str, root: str) -> bool:
     """Whether the key is the root or is below it."""
     return root == "/" or key == root or key.startswith(root + "/")
-
-
-_REMOVALS = frozenset(("delete", "expire"))
-
-
-class EventFilter:
-    """Drops the events that a watch must not show, though some servers send them.
-
-    From their history, etcd 2.3 and 3.4 also return events of hidden keys, and of keys that merely
-    share a prefix. A live watch shows neither, so a resumed watch must not show them either.
-    (etcd-2.3.8.md, sections 9, 10 and 15.)
-    """
-
-    __slots__ = ("_child_prefix", "_key", "_recursive")
-
-    def __init__(self, key: str, recursive: bool) -> None:
-        """`key` must have been normalized by `clean_key`."""
-        self._key = key.rstrip("/") or "/"
-        self._child_prefix = "/" if self._key == "/" else f"{self._key}/"
-        self._recursive = recursive
-
-    def wants(self, event: WatchEvent) -> bool:
-        """Whether an event changes the watched key, one below it, or removes a directory above."""
-        key = event.node.key
-        if key == self._key:
-            return True
-        if self._recursive and key.startswith(self._child_prefix):
-            return not any(
-                part.startswith("_") for part in key[len(self._child_prefix) :].split("/")
-            )
-        above = key == "/" or self._key.startswith(f"{key}/")
-        return above and event.action in _REMOVALS

@@ -15,7 +15,7 @@ from typing import Self
 from kvraft.client import requests
 from kvraft.client.errors import KeyNotFound, NotADirectory
 from kvraft.client.model import KeyNode, Resync, WatchEvent
-from kvraft.client.tree import EventFilter
+from kvraft.client.resumption import EventFilter
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.path import clean
 from kvraft.embedded.errors import NodeStopped, yields_before_retry
@@ -177,7 +177,7 @@ class NodeWatch:
             event = watch_event(watcher.events.popleft())
             if event.index > self._seen_index:
                 self._seen_index = event.index
-                if self._filter.wants(event):
+                if self._filter.wants(event.action, event.key):
                     return event
         assert self._running_member is not None
         if not self._member_stopped():

@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft import Client, KeyNode, Resync, WatchEvent
-from kvraft.client import watcher
+from kvraft.client import resumption, watcher
 from kvraft.client.errors import EventIndexCleared, Unauthorized
-from kvraft.client.tree import EventFilter
-from kvraft.client.watcher import IDLE_CHECK_MAX_S, POLL_IDLE_S, Watch, idle_check_interval_s
+from kvraft.client.resumption import POLL_IDLE_S, EventFilter
+from kvraft.client.watcher import IDLE_CHECK_MAX_S, Watch, idle_check_interval_s
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.node import Node
 from tests.client.conftest import InOrder
@@ -226,7 +226,7 @@ async def test_watch_of_a_quiet_key_resyncs_if_the_store_loses_only_other_change
     async with watched() as (cluster, _, events):
         skipped = await cluster.change("/other", "x")
         waiting = asyncio.ensure_future(anext(events))
-        await until(lambda: events._resume_index == skipped)
+        await until(lambda: events._position.resume_index == skipped)
         await cluster.wipe()
         state = await asyncio.wait_for(waiting, 20)
         assert isinstance(state, Resync)
@@ -283,7 +283,8 @@ async def test_idle_watch_advances_its_index_past_other_writes(
 ) -> None:
     """The watch advances its index past unrelated changes, so it can resume after a failure."""
     monkeypatch.setattr(watcher, "RENEW_POLL_LAG", 20)
-    monkeypatch.setattr(watcher, "RENEW_POLL_MAX_LAG", 80)
+    monkeypatch.setattr(resumption, "RENEW_POLL_LAG", 20)
+    monkeypatch.setattr(resumption, "RENEW_POLL_MAX_LAG", 80)
 
     async with watched(history=100) as (cluster, _, events):
         waiting = asyncio.ensure_future(anext(events))
@@ -561,8 +562,7 @@ def test_invalid_after_index_is_rejected() -> None:
 def test_event_filter_selects_by_key_recursion_and_visibility(
     watched: str, recursive: bool, key: str, action: str, wanted: bool
 ) -> None:
-    event = WatchEvent(action, KeyNode(key), None, 1)
-    assert EventFilter(watched, recursive).wants(event) is wanted
+    assert EventFilter(watched, recursive).wants(action, key) is wanted
 
 
 @pytest.mark.parametrize("leaves", [Node.stop, Cluster.remove])

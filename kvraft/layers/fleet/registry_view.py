@@ -16,7 +16,8 @@ from contextlib import suppress
 from typing import Final
 
 from kvraft.client.model import Resync, WatchEvent
-from kvraft.client.tree import REMOVING, Tree, is_within
+from kvraft.client.resumption import REMOVING
+from kvraft.client.tree import Tree, is_within
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import records, requirements
 from kvraft.layers.fleet.model import (
