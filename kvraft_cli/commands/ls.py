@@ -8,7 +8,6 @@ from collections.abc import Iterator
 
 from kvraft.client.codec import valid_text
 from kvraft.lib.cli.errors import (
-    EMPTY_BODY,
     INVALID_JSON,
     SUCCESS,
     BadResponse,
@@ -61,7 +60,7 @@ class _Listing:
         if response.status not in (200, 201):
             parse_result(response.status, "", response.body)
         if not self._received:
-            raise EmptyBody(EMPTY_BODY)
+            raise EmptyBody
         self._on_data(b"")
         try:
             self._reader.end()

@@ -199,7 +199,6 @@ def test_invalid_options_are_reported_before_missing_arguments(words, reason):
         ("ls", "-q", "--quorum"),
         ("ls", "-r", "--recursive"),
         ("rm", "-r", "--recursive"),
-        ("watch", "-r", "--recursive"),
     ],
 )
 def test_short_options_of_later_etcdctl_releases(command, short, long):

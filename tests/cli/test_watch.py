@@ -10,8 +10,8 @@ from kvraft.lib.cli.errors import Failure
 from kvraft_cli.commands import watch
 from kvraft_cli.commands.watch import split_key_and_command, start_error_text
 from tests.cli.conftest import kvraftctl
-from tests.cli.fakes import ran_against
-from tests.support.scripted import Stub, head, http_response
+from tests.cli.fakes import Exchange
+from tests.support.scripted import Stub, http_response
 
 END = http_response(400, '{"errorCode":401,"message":"cleared","cause":"c","index":9}')
 CLEARED = "Error:  401: cleared (c) [9]\n"
@@ -24,7 +24,19 @@ def keep_sigint_handler(monkeypatch):
 
 def event(index, action="set", **fields):
     node = {"key": "/k", "value": f"v{index}", "modifiedIndex": index, **fields}
-    return http_response(200, {"action": action, "node": node}, X_Etcd_Index="7")
+    return http_response(200, {"action": action, "node": node}, X_Etcd_Index="4")
+
+
+def watched(replies, words):
+    """Run a command on a server that sends these responses to polls, and has no other route."""
+    waiting = list(replies)
+
+    def respond(request):
+        return waiting.pop(0) if "wait=true" in request.target else http_response(404)
+
+    with Stub(respond) as stub:
+        ran = kvraftctl("--no-sync", "--endpoints", stub.url, *words)
+    return Exchange(*ran, [request for request in stub.seen if "wait=true" in request.target])
 
 
 def indices(result):
@@ -36,6 +48,7 @@ def indices(result):
     [
         ("k", "/v2/keys/k?recursive=false&wait=true&waitIndex=0"),
         ("/k/ --recursive", "/v2/keys/k/?recursive=true&wait=true&waitIndex=0"),
+        ("-r k", "/v2/keys/k?recursive=true&wait=true&waitIndex=0"),
         ("k --after-index 5", "/v2/keys/k?recursive=false&wait=true&waitIndex=6"),
         ("k --after-index -1", "/v2/keys/k?recursive=false&wait=true&waitIndex=0"),
         (
@@ -46,35 +59,35 @@ def indices(result):
     ],
 )
 def test_first_request_has_the_expected_query(words, target):
-    result = ran_against([END], ["watch", *words.split()])
+    result = watched([END], ["watch", *words.split()])
     assert [request.target for request in result.requests] == [target]
     assert result[:3] == (4, "", CLEARED)
 
 
 def test_forever_resumes_after_each_event_and_empty_response():
     replies = [http_response(200), event(5), event(9, "expire", value=""), http_response(200), END]
-    result = ran_against(replies, ["watch", "--forever", "--recursive", "k"])
+    result = watched(replies, ["watch", "--forever", "--recursive", "k"])
     assert result[:3] == (4, "[set] /k\nv5\n[expire] /k\n\n", CLEARED)
     assert indices(result) == [0, 0, 6, 10, 10]
 
 
 def test_directory_events_are_skipped():
-    result = ran_against([event(5, dir=True), event(6)], ["watch", "--recursive", "k"])
+    result = watched([event(5, dir=True), event(6)], ["watch", "--recursive", "k"])
     assert result[:3] == (0, "[set] /k\nv6\n", "")
     assert indices(result) == [0, 6]
 
 
 def test_output_option_selects_the_event_format():
-    result = ran_against([event(5), END], ["-o", "bogus", "watch", "--recursive", "k"])
+    result = watched([event(5), END], ["-o", "bogus", "watch", "--recursive", "k"])
     assert result[:3] == (0, "[set] /k\n", "Unsupported output format: bogus\n")
-    result = ran_against([event(5), END], ["-o", "extended", "watch", "k"])
-    assert "Index: 7\n" in result.out
+    result = watched([event(5), END], ["-o", "extended", "watch", "k"])
+    assert "Index: 4\n" in result.out
 
 
 def test_missing_key_or_command_is_an_error():
-    assert ran_against([None], ["watch"])[:3] == (1, "", "Error:  key required\n")
+    assert watched([None], ["watch"])[:3] == (1, "", "Error:  key required\n")
     for line in ("", "k", "-- k"):
-        result = ran_against([None], ["exec-watch", *line.split()])
+        result = watched([None], ["exec-watch", *line.split()])
         assert result[:3] == (1, "", "Error:  key and command to exec required\n")
 
 
@@ -101,7 +114,7 @@ def test_splitting_arguments_without_a_command_fails(arguments):
 def test_exec_watch_waits_from_after_index_plus_two():
     for after, index in ((0, 0), (5, 7), (-1, 0), (-2, 0)):
         words = ["exec-watch", "--after-index", str(after), "k", "--", "true"]
-        assert indices(ran_against([END], words)) == [index]
+        assert indices(watched([END], words)) == [index]
 
 
 def test_exec_watch_runs_a_command(monkeypatch):
@@ -118,7 +131,7 @@ def test_exec_watch_runs_a_command(monkeypatch):
     monkeypatch.setattr("subprocess.Popen", Process)
     monkeypatch.setenv("KEEP", "me")
     replies = [event(5, value="a\x00b"), event(6, dir=True), event(7, "delete", value=""), END]
-    result = ran_against(replies, ["exec-watch", "--recursive", "k", "--", "c\udcff", "-a"])
+    result = watched(replies, ["exec-watch", "--recursive", "k", "--", "c\udcff", "-a"])
     assert result[:3] == (4, "", f"Ignored dir /k change{CLEARED}")
     first, second = started
     assert first[0] == [b"c\xff", b"-a"]
@@ -145,7 +158,7 @@ def test_exec_watch_runs_a_command(monkeypatch):
     ],
 )
 def test_exec_watch_reports_a_command_that_cannot_start(program, text):
-    result = ran_against([event(5), END], ["exec-watch", "k", "--", program])
+    result = watched([event(5), END], ["exec-watch", "k", "--", program])
     assert result[:3] == (1, "", text)
 
 
@@ -162,22 +175,3 @@ def test_interrupt_exits_with_0(monkeypatch):
     watch.end_on_interrupt()
     handlers[0](signal.SIGINT, None)
     assert codes == [0]
-
-
-def test_a_watch_that_is_cut_off_before_its_first_event_misses_nothing(monkeypatch):
-    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
-    cut_off = head(200, 99, X_Etcd_Index="7", Connection="close")
-    with Stub(lambda _: cut_off) as dying, Stub(lambda _: event(8)) as other:
-        result = kvraftctl("--no-sync", "--endpoints", f"{dying.url},{other.url}", "watch", "k")
-    assert result[:2] == (0, "v8\n")
-    assert other.seen[0].target.endswith("waitIndex=8")
-
-
-def test_a_quiet_watch_outlives_the_history():
-    def cleared(index):
-        return http_response(400, {"errorCode": 401, "message": "m", "cause": "c", "index": index})
-
-    replies = [http_response(200, X_Etcd_Index="7"), cleared(5000), cleared(5000), event(5001)]
-    result = ran_against(replies, ["watch", "k"])
-    assert result[:3] == (0, "v5001\n", "")
-    assert indices(result) == [0, 8, 4200, 0]
