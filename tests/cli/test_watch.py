@@ -77,6 +77,37 @@ def test_directory_events_are_skipped():
     assert indices(result) == [0, 6]
 
 
+@pytest.mark.parametrize("action", ["delete", "expire"])
+def test_removed_directory_is_a_change(action):
+    replies = [event(5, "update", dir=True), event(6, action, dir=True, value="")]
+    result = watched(replies, ["watch", "--recursive", "k"])
+    assert result.code == 0
+    assert result.out.startswith(f"[{action}] /k\n")
+
+
+@pytest.mark.parametrize(
+    ("key", "change", "action", "changed"),
+    [
+        ("/app", "rm --recursive /app", "delete", "/app"),
+        ("/app/name", "rm --recursive /app", "delete", "/app"),
+        ("/app", "setdir /app/name", "set", "/app/name"),
+    ],
+)
+def test_exec_watch_reports_a_directory_that_removes_keys(
+    monkeypatch, source, key, change, action, changed
+):
+    def stop(_command, variables):
+        raise Failure("{ETCD_WATCH_ACTION} {ETCD_WATCH_KEY}\n".format_map(variables), 9)
+
+    monkeypatch.setattr(watch, "_start_command", stop)
+    after = str(source.client.get("/").etcd_index - 1)
+    for line in ("mkdir --ttl 60 /app/new", "updatedir --ttl 60 /app/new", change):
+        assert source.ctl(*line.split()).code == 0
+    ran = source.ctl("exec-watch", "--recursive", "--after-index", after, key, "--", "true")
+    assert ran.code == 9
+    assert ran.err.endswith(f"{action} {changed}\n")
+
+
 def test_output_option_selects_the_event_format():
     result = watched([event(5), END], ["-o", "bogus", "watch", "--recursive", "k"])
     assert result[:3] == (0, "[set] /k\n", "Unsupported output format: bogus\n")
