@@ -208,16 +208,43 @@ async def finish_upgrade(context: FaultContext) -> None:
         await _upgrade(context, number)
 
 
-async def _upgrade(context: FaultContext, number: int) -> None:
-    cluster = context.cluster
+async def _stop_or_kill(context: FaultContext, number: int) -> None:
     if context.rng.random() < 0.5:
-        await cluster.kill([number])
+        await context.cluster.kill([number])
     else:
         await stop(context, number)
+
+
+async def _upgrade(context: FaultContext, number: int) -> None:
+    cluster = context.cluster
+    await _stop_or_kill(context, number)
     cluster.install(number)
     context.note(f"upgraded {names([number])}")
     cluster.start([number])
     await steps.wait_until_serving(context, number)
+
+
+# --- row 24: kvraftctl's watches ----------------------------------------------------------------
+
+WATCH_COMMANDS: Final = ClusterConfig(workloads=("watch-commands",))
+FREEZE_S: Final = 22.0  # longer than a watch may stay with a frozen member
+
+
+async def _rolling_restart(context: FaultContext) -> None:
+    """Restart each member in turn, gracefully or by a kill."""
+    cluster = context.cluster
+    for number in context.rng.sample(cluster.numbers(), cluster.size):
+        await _stop_or_kill(context, number)
+        context.note(f"restarted {names([number])}")
+        cluster.start([number])
+        await steps.wait_until_serving(context, number)
+
+
+async def _freeze(context: FaultContext, numbers: list[int]) -> None:
+    for number in numbers:
+        context.cluster.pause(number)
+    context.note(f"paused {names(numbers)} for {FREEZE_S:.0f} s")
+    await asyncio.sleep(FREEZE_S)
 
 
 FAULTS: Final = (
@@ -239,6 +266,8 @@ FAULTS: Final = (
         3,
         ClusterConfig(workloads=("consumers",)),
     ),
+    Fault("rolling restart under kvraftctl watch", 24, _rolling_restart, 3, WATCH_COMMANDS),
+    Fault("freeze one under kvraftctl watch", 24, on(one, _freeze), 3, WATCH_COMMANDS),
     Fault("long outage", 18, _long_absence, 3, SNAPSHOTTING),
     Fault("consecutive snapshots", 19, _two_absences, 3, SNAPSHOTTING),
     Fault("mixed versions", 28, _mix_versions, 3, ClusterConfig(released=True)),

@@ -26,6 +26,7 @@ from jepsen_like.workloads.tree import Tree
 from jepsen_like.workloads.ttl import Ttl
 from jepsen_like.workloads.v3 import V3Workload
 from jepsen_like.workloads.watch import WatchWorkload
+from jepsen_like.workloads.watch_commands import WatchCommands
 from jepsen_like.workloads.workload import LAYERS, Context, Workload
 
 CLIENT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
@@ -50,6 +51,7 @@ FAULT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "consumers": Consumers,
     "kvraftctl": command_registers,
     "steady": Steady,
+    "watch-commands": WatchCommands,
 }
 V3: Final = "v3"
 WORKLOADS: Final = CLIENT_WORKLOADS | FAULT_WORKLOADS | DAEMON_WORKLOADS | {V3: V3Workload}
@@ -67,6 +69,7 @@ SHARES: Final = {
     "consumers": 25,
     "kvraftctl": 2,
     "steady": 25,
+    "watch-commands": 25,
     V3: 25,
 }
 CLIENTS: Final = {"keys": 8, "register": 5, "kvraftctl": 5, "consumers": 8}

@@ -62,7 +62,7 @@ class WatchWorkload(ClientWorkload):
             watcher.draining = True
         client = self._clients[0]
         for path in [*self._hot, *self._quiet]:
-            operation = await client.last_write(partial(_fresh, path, client))
+            operation = await client.last_write(partial(fresh_write, path, client))
             if operation.outcome is Outcome.OK:
                 self._written[path] = operation.index
         deadline_s = time.monotonic() + NEWS_LIMIT_S
@@ -170,5 +170,5 @@ class WatchWorkload(ClientWorkload):
         return Request(Op.SET, path, value)
 
 
-def _fresh(path: bytes, client: Client) -> Request:
+def fresh_write(path: bytes, client: Client) -> Request:
     return Request(Op.SET, path, client.value())
