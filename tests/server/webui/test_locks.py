@@ -44,7 +44,7 @@ class Etcdctl:
             found = call(url, "v3/kv/range", key=b64("\0"), range_end=b64("\0")).get("kvs", [])
             return {b64decode(record["key"]).decode() for record in found}
 
-        before = keys()
+        before, self._url = keys(), url
         self._process = stack.enter_context(etcdctl.start(url, f"lock --ttl=600 {name}"))
         stack.callback(self._process.kill)
         (self.key,) = wait_until("etcdctl has a key", lambda: keys() - before, TIMEOUT_S)
@@ -56,6 +56,8 @@ class Etcdctl:
     def leave(self):
         self._process.send_signal(signal.SIGINT)
         self._process.wait(TIMEOUT_S)
+        # etcdctl leaves its key behind if the signal precedes the response to its transaction.
+        call(self._url, "v3/kv/deleterange", key=b64(self.key))
 
 
 class PythonEtcd:
