@@ -97,4 +97,7 @@ def test_responses_match_the_reference_service(lab: Lab, store: str) -> None:
         if (reference := normalized_response(theirs, tokens[theirs], *case))
         != (own := normalized_response(ours, tokens[ours], *case))
     }
+    # etcd uses the first of two conflicting conditions, and kvraft rejects them.
+    reference, own = different.pop(("PUT", "/T/k?prevExist=true", "value=1&prevExist=false"))
+    assert (reference[0], own[0]) == ("412", "400")
     assert different == {}
