@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvraft.server.v3.backend import Backend
-    from kvraft.server.v3.call import Call, RequestStream
+    from kvraft.server.v3.call import Call, Events, RequestStream
 
 AUTHORIZE_COST_US: Final = 10  # of one watcher
 # The limit on watchers follows from the port's limit on calls, and so from the memory limit.
@@ -185,7 +185,9 @@ class WatchService:
         if backend.port.budget.full:
             await backend.wait_for_turn(call.share)
         request = requests.poll()
-        responses = [] if request is None else await self._handle(call, session, request)
+        responses: list[Events] = []
+        if request is not None:
+            responses += await self._handle(call, session, request)
         if session.has_work():
             responses += await backend.run(self._read(call, session), call.share, is_bulk=False)
         elif sender.notification_round != self._notification_round:
@@ -195,7 +197,8 @@ class WatchService:
             sender.idle_session = session
             await call.wait()
             sender.idle_session = None
-            responses, sender.unsent = sender.unsent, []
+            responses += sender.unsent
+            sender.unsent = []
             await call.wait_until_unblocked()
         while not sender.is_authorized():
             sender.auth_revision = backend.store.auth.revision
@@ -203,11 +206,15 @@ class WatchService:
         if responses:
             await call.send_events(responses)
 
-    def _read(self, call: Call, session: WatchSession) -> Steps[list[WatchResponse]]:
+    def _read(self, call: Call, session: WatchSession) -> Steps[list[Events]]:
         """A job queues after its first slice, so a read that may be long collects nothing in it."""
-        if not session.has_short_work() and self._backend.would_queue_long_job(call.share, False):
+        is_long = not session.has_short_work()
+        if is_long and self._backend.would_queue_long_job(call.share, False):
             yield
-        return (yield from session.next_responses())
+        responses = yield from session.next_responses()
+        if is_long:
+            return (yield from call.encode_many_events(responses))
+        return [*responses]
 
     async def _handle(
         self, call: Call, session: WatchSession, request: WatchRequest
