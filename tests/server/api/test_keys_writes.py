@@ -71,6 +71,7 @@ def outcome(method, query, body=b"", content_type=FORM, stored=b"ann"):
         (b"new", FORM),
         (b"new&prevValue=ann", FORM),
         (b"new&ttl=50", FORM),
+        (b"bmV3dg==&ttl=50", FORM),
         (b"ttl=50& value=new", FORM),
         (b"bmV3cw==", UNTYPED),
         (b"value=100%", UNTYPED),
