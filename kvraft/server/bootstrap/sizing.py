@@ -34,9 +34,11 @@ LOG_DIVISOR: Final = 32
 MIN_LOG_BYTES: Final = 8_000_000
 # Requests and pending writes get one part each. Responses get the rest.
 BUFFER_PARTS: Final = 6
-# Each of the `BUFFER_PARTS` has at least this size, so that the largest request fits. The limit on
-# the old data that slow readers keep has the same minimum, unless the data budget is smaller.
+# Requests and pending writes have at least this size, so that the largest request fits. The limit
+# on the old data that slow readers keep has the same minimum, unless the data budget is smaller.
 MIN_PART_BYTES: Final = 16 << 20
+# Responses get at least this much. Under 256 MiB, no more fits beside a full quota and all calls.
+MIN_RESPONSE_BYTES: Final = 48 << 20
 # The data budget allows one call, and one connection, for each this many bytes. That is the most
 # that either takes, apart from what the buffers count.
 CLIENT_BYTES: Final = 12_000
@@ -81,11 +83,12 @@ def _limits_within(settings: ServerSettings, limit_bytes: int) -> MemoryLimits:
     retained_bytes = min(retained_bytes, limit_bytes - BASE_BYTES - data_bytes - buffer_bytes)
     retained_bytes = min(max(MIN_PART_BYTES, retained_bytes), data_bytes)
     part_bytes = max(MIN_PART_BYTES, buffer_bytes // BUFFER_PARTS)
+    response_bytes = max(MIN_RESPONSE_BYTES, (BUFFER_PARTS - 2) * (buffer_bytes // BUFFER_PARTS))
     has_tls = any(url.startswith("https:") for url in settings.listen_client_urls)
     connections = data_within(limit_bytes) // (TLS_CONNECTION_BYTES if has_tls else CLIENT_BYTES)
     return MemoryLimits(
         request_bytes=min(default.request_bytes, part_bytes),
-        response_bytes=min(default.response_bytes, (BUFFER_PARTS - 2) * part_bytes),
+        response_bytes=min(default.response_bytes, response_bytes),
         pending_bytes=min(default.pending_bytes, part_bytes),
         calls=min(default.calls, data_within(limit_bytes) // CLIENT_BYTES),
         connections=min(default.connections, connections),

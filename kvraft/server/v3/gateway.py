@@ -195,6 +195,10 @@ class GatewayCall(Call):
                 raise
             return [], body
 
+    def _weight(self) -> int:
+        """It has a connection of its own, which takes about as much memory as the call."""
+        return 2
+
     def _encode(self, response: Message) -> Steps[list[bytes]]:
         if self.is_binary:
             return (yield from encode_message(response, self._count_encoding))

@@ -326,10 +326,10 @@ async def test_a_failed_tls_handshake_leaves_nothing_behind(server):
 async def test_call_and_response_buffer_limits_reject_calls(server):
     client = server.connect(Client)
     await client.put(bytes(50_000))
-    server.backend.call_count += MAX_CALLS
+    server.backend.call_weight += MAX_CALLS
     assert await client.status(client.open(RANGE, GET)) == (8, TOO_MANY_CALLS)
     assert await client.status(client.open(WATCH, CREATE)) == (14, TOO_MANY_CALLS)
-    server.backend.call_count -= MAX_CALLS
+    server.backend.call_weight -= MAX_CALLS
     server.port.response_buffers.used_bytes += MAX_UNSENT_BYTES + 1
     assert await client.status(client.open(RANGE, GET)) == errors.UNREAD_RESPONSES
     history = framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k", start_revision=1)))

@@ -163,6 +163,14 @@ def test_member_outlasts_a_flood(member, name):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", ["old watches, many clients", "gateway watches"])
+def test_member_with_a_nearly_full_quota_outlasts_a_flood(member, name):
+    for number in range(40, 80):
+        assert put_all(member, [(b"large/%d" % number, 10**6)])
+    check_flood(member, name)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["old watches", "renewals", "locks", "v2 watches over HTTP/2"])
 def test_observer_outlasts_a_flood(observer, name):
     check_flood(observer, name)
