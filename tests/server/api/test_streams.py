@@ -294,6 +294,24 @@ def test_a_large_event_stays_encoded_only_until_its_last_reader_has_it(wire, cli
     assert event._long_body is None
 
 
+@pytest.mark.parametrize(
+    ("count", "is_evicted", "is_closed"), [(17, True, True), (16, True, False), (17, False, False)]
+)
+def test_a_slow_client_keeps_few_values_beyond_the_history(
+    wire, client, count, is_evicted, is_closed
+):
+    client.round_trip(get(STREAM))
+    client.connection.pause_writing()
+    value = bytes(1 << 20)
+    for _ in range(count):
+        write(wire, value)
+    for _ in range(limits.HISTORY_EVENTS * is_evicted):
+        write(wire, b"other", b"/b")
+    write(wire, b"next")
+    wire.loop.run()
+    assert client.transport.closed is is_closed
+
+
 def test_every_response_with_a_large_value_is_encoded_in_slices(wire, client):
     def response_to(sent):
         client.transport.writes = 0
