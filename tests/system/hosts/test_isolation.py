@@ -10,14 +10,15 @@ from tests.system.hosts import systems
 from tests.system.packaging.debian import ROOT
 
 INTERRUPTED = """
-import signal, sys
+import sys, time
 from pathlib import Path
 from tests.system.hosts import systems
 from tests.system.packaging.debian import Network
 with Network(Path(sys.argv[1])) as network:
     [host] = network.boot(systems.docker())
     print(host.root, host.cgroup, flush=True)
-    signal.pause()
+    while True:  # signal.pause() would miss a signal that arrives just before it
+        time.sleep(0.1)
 """
 # CAP_SYS_MODULE, CAP_SYS_RAWIO, CAP_SYS_BOOT and CAP_SYS_TIME
 KERNEL_CAPABILITIES = 1 << 16 | 1 << 17 | 1 << 22 | 1 << 25
