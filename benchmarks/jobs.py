@@ -1,265 +1,330 @@
-"""Jobs per second of `client.queue` on three members, and of kazoo's on three ZooKeepers.
+"""Jobs per second of `client.queue`, beside the previous release, RQ and pgqueuer.
 
-Each worker is a process, and its handler does nothing. The asyncio workers run on uvloop. The jobs
-are put first, and the time runs from the workers' start until 1,000 are finished. Further rows vary
-the workers and the waiting jobs. Finally it measures quiet watches, each with a client of its own.
-Fails unless `Client` finishes twice as many jobs per second as kazoo.
+Each worker is a process, and its handler only appends to a ledger. The benchmark also measures how
+much later than in strict order a job starts, and a job's CPU time in a short and a long queue.
+It fails if a job does not run as often as planned, a peer is missing, or a target is missed.
 """
 
 import argparse
 import asyncio
 import contextlib
+import json
+import math
 import os
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import Final, NamedTuple
 
-lazy from kazoo.client import KazooClient
-
+from benchmarks import jobs_peers
+from benchmarks.jobs_workers import ENTRY, RETRY_DELAY_S, TTL_S, Plan, put_jobs
 from benchmarks.runner import (
     MissingProgram,
     Option,
     Report,
     Servers,
-    in_rounds,
-    medians,
+    machine,
     progress,
     table,
     worker_command,
 )
-from jepsen_like.cluster.members import Process, free_ports, launch, raise_file_limit, wait_until
-from jepsen_like.cluster.released import ROOT
+from jepsen_like.cluster import released
+from jepsen_like.cluster.members import POLL_S, Cluster, cpu_seconds
 from kvraft.client.client import Client
-from kvraft.client.sync import SyncClient
-from kvraft.client.watcher import IDLE_CHECK_MAX_S
-from kvraft.lib.system.loops import new_event_loop
 
-ZOOKEEPER: Final = Path("/usr/share/java/zookeeper.jar")
-OURS, BLOCKING, THEIRS = "Client", "SyncClient", "kazoo"
-JOB: Final = "x" * 100
-JOBS: Final = 1000
-WORKERS: Final = 8
-# Workers, and the jobs that wait while `JOBS` are finished.
-FURTHER_ROWS: Final = ((1, JOBS), (32, JOBS), (WORKERS, 100), (WORKERS, 10_000))
-WATCHES: Final = 1000
-# A claim expires this long after its job, and that change is counted too.
-TTL_S: Final = 10
+OURS: Final = "Client"
+PREVIOUS: Final = f"Client of {released.PREVIOUS}"
+RQ: Final = "RQ, Worker"
+# Each row's library in `jobs_workers.py`, and a number of jobs that lasts a few seconds.
+ROWS: Final = {
+    OURS: ("Client", 3000),
+    "SyncClient": ("SyncClient", 2000),
+    PREVIOUS: ("Client", 500),
+    RQ: ("Worker", 300),
+    "RQ, SimpleWorker": ("SimpleWorker", 1000),
+    "pgqueuer, batches of 1": ("single", 1500),
+    "pgqueuer, batches of 10": ("batches", 6000),
+}
+SEVERAL: Final = 8
+MANY: Final = 32
+ORDER_JOBS: Final = 10_000
+QUEUE_LENGTHS: Final = (1000, 100_000)
+CPU_WINDOW_S: Final = 8
+# A sample ends if no job starts for this long. It exceeds the default `ttl`.
+STALL_S: Final = 45
 
-OPTIONS: Final = {"rounds": Option(3, "number of runs of each case")}
-
-
-@contextlib.contextmanager
-def _open_queue(side: str, addresses: str, name: str) -> Iterator[tuple[Any, Callable[[], None]]]:
-    """Yield a queue, and a function that finishes its next job."""
-    if side != THEIRS:
-        with SyncClient(addresses) as client:
-            ours = client.queue(name, ttl=TTL_S)
-
-            def finish() -> None:
-                with ours.take() as job:
-                    assert job.value == JOB
-
-            client.version()
-            yield ours, finish
-        return
-    kazoo = KazooClient(addresses)
-    kazoo.start(timeout=120)
-    theirs = kazoo.LockingQueue(name)
-
-    def consume() -> None:
-        assert theirs.get() == JOB.encode()
-        assert theirs.consume()
-
-    try:
-        yield theirs, consume
-    finally:
-        kazoo.stop()
-        kazoo.close()
+OPTIONS: Final = {"scale": Option(1.0, "factor for the numbers of jobs, for a trial run")}
 
 
-def work(side: str, addresses: str, name: str, output: str) -> None:
-    """A worker: wait for a line, and then append one byte to `output` for each job."""
+class Start(NamedTuple):
+    """An entry of the ledger."""
 
-    def wait_for_start() -> None:
-        print("ready", flush=True)
-        sys.stdin.readline()
-
-    async def work_async(file: IO[bytes]) -> None:
-        async with Client(addresses) as client:
-            queue = client.queue(name, ttl=TTL_S)
-            await client.version()
-            wait_for_start()
-            while True:
-                async with queue.take() as job:
-                    assert job.value == JOB
-                file.write(b".")
-
-    with open(output, "ab", 0) as file:
-        if side == OURS:
-            asyncio.Runner(loop_factory=new_event_loop).run(work_async(file))
-        with _open_queue(side, addresses, name) as (_, finish):
-            wait_for_start()
-            while True:
-                finish()
-                file.write(b".")
+    job: int
+    worker: int
+    at_s: float
 
 
-def _cpu_s(processes: Sequence[Process]) -> float:
-    return sum(process.cpu_seconds() for process in processes)
+class Backend(NamedTuple):
+    """A running server, and the Python and the directory of kvraft for its workers."""
+
+    address: str
+    versions: str = ""
+    python: str = sys.executable
+    build: Path = released.ROOT
 
 
-class Side:
-    """Three running servers, and their clients' addresses."""
+class Sample(NamedTuple):
+    """Workers that have been released on a full queue."""
 
-    def __init__(self, name: str, addresses: str, servers: Sequence[Process], place: Path) -> None:
-        self.name, self.addresses, self.servers, self._place = name, addresses, servers, place
+    plan: Plan
+    pids: Sequence[int]
+    began_s: float
 
-    def sample(self, workers: int, waiting: int) -> dict[str, float]:
-        """Finish `JOBS` jobs. If fewer may wait, a job is put for each finished one."""
-        name = f"/q{os.urandom(4).hex()}"
-        output = self._place / name[1:]
-        output.touch()
-        with contextlib.ExitStack() as stack:
-            queue, _ = stack.enter_context(_open_queue(self.name, self.addresses, name))
-            first_index = self._index()
-            for _ in range(waiting):
-                queue.put(JOB.encode() if self.name == THEIRS else JOB)
-            started = [self._start_worker(stack, name, output) for _ in range(workers)]
-            pipes = [each.process for each in started if each.process]
-            for pipe in pipes:
-                assert pipe.stdout is not None
-                pipe.stdout.readline()
-            began_s, before_s = time.monotonic(), (_cpu_s(started), _cpu_s(self.servers))
-            for pipe in pipes:
-                assert pipe.stdin is not None
-                pipe.stdin.close()
-            put = waiting
-            while (done := output.stat().st_size) < JOBS:
-                if put < JOBS and put - done < waiting:
-                    queue.put(JOB)
-                    put += 1
-                else:
-                    time.sleep(0.005)
-            figures = {
-                "per_s": done / (time.monotonic() - began_s),
-                "client_ms": 1000 * (_cpu_s(started) - before_s[0]) / done,
-                "server_ms": 1000 * (_cpu_s(self.servers) - before_s[1]) / done,
-            }
-        if self.name != THEIRS and waiting <= JOBS:
-            figures["changes"] = (self._index(after_claims_of=name) - first_index) / JOBS
-        self._index(after_claims_of=name)
+    def started(self) -> int:
+        return os.path.getsize(self.plan.ledger) // ENTRY.size
+
+    def starts(self) -> list[Start]:
+        size = self.started() * ENTRY.size
+        entries = ENTRY.iter_unpack(Path(self.plan.ledger).read_bytes()[:size])
+        return sorted(map(Start._make, entries), key=lambda start: start.at_s)
+
+    def drain(self) -> list[Start]:
+        """Wait for all planned runs, or until the workers stall."""
+        runs = planned_runs(self.plan).total()
+        seen, deadline_s = 0, time.monotonic() + STALL_S
+        while seen < runs and time.monotonic() < deadline_s:
+            time.sleep(POLL_S)
+            if (count := self.started()) > seen:
+                seen, deadline_s = count, time.monotonic() + STALL_S
+        return self.starts()
+
+
+def planned_runs(plan: Plan) -> Counter[int]:
+    return Counter((*range(plan.jobs), *plan.failing, *plan.fatal))
+
+
+def ledger_errors(planned: Counter[int], starts: Sequence[Start]) -> list[str]:
+    ran = Counter(start.job for start in starts)
+    counts = {"missing runs": planned - ran, "unplanned runs": ran - planned}
+    return [f"{what}: {jobs.total()}" for what, jobs in counts.items() if jobs]
+
+
+def lateness_s(plan: Plan, starts: Sequence[Start]) -> dict[str, float]:
+    """The most seconds that a job of each kind has started later than in strict order.
+
+    In strict order, job N gets the Nth first attempt of the run. A job that returns is then the
+    oldest, so it starts as soon as its delay or its claim has expired.
+    """
+    first: dict[int, float] = {}
+    for start in starts:
+        first.setdefault(start.job, start.at_s)
+    last = {start.job: start.at_s for start in starts}
+    strict = zip(sorted(first), first.values(), strict=True)
+    return {
+        "A first attempt": max(first[job] - due_s for job, due_s in strict),
+        "A retry": max(last[job] - first[job] - RETRY_DELAY_S for job in plan.failing),
+        "A killed worker's job": max(last[job] - first[job] - TTL_S for job in plan.fatal),
+    }
+
+
+def missed_targets(
+    rates: Mapping[str, Mapping[int, float]], late_s: Mapping[str, float], cpu_growth: float
+) -> list[str]:
+    ours = rates[OURS]
+    met = {
+        f"{factor} times the jobs per second of {row}": ours[SEVERAL]
+        >= factor * rates[row][SEVERAL]
+        for row, factor in ((PREVIOUS, 4), (RQ, 2))
+        if row in rates
+    } | {
+        f"no fewer jobs per second with {MANY} workers": ours[MANY] >= ours[SEVERAL],
+        "no job more than 10 s late": max(late_s.values(), default=math.inf) <= 10,
+        "at most twice the CPU time in the long queue": cpu_growth <= 2,
+    }
+    return [f"target missed: {target}" for target, is_met in met.items() if not is_met]
+
+
+def _address(cluster: Cluster) -> str:
+    return ",".join(member.client_url for member in (cluster.leader(), *cluster.followers()))
+
+
+class Benchmark:
+    """The measurements, which collect their failures."""
+
+    def __init__(self, servers: Servers, place: Path, scale: float) -> None:
+        self.failures: list[str] = []
+        self.versions: set[str] = set()
+        self._servers, self._place, self._scale = servers, place, scale
+
+    def scaled(self, jobs: int) -> int:
+        return max(10, round(jobs * self._scale))
+
+    @contextlib.contextmanager
+    def _backend(self, row: str) -> Iterator[Backend]:
+        """Start a new server, so that no row pays for the cleanup of another."""
+        if row.startswith(("RQ", "pgqueuer")):
+            peer = jobs_peers.redis if row.startswith("RQ") else jobs_peers.postgresql
+            with peer(self._servers.directory) as (address, versions):
+                yield Backend(address, versions, str(jobs_peers.PYTHON))
+            return
+        build = released.ROOT
+        if row == PREVIOUS:
+            if reason := released.missing():
+                raise MissingProgram(reason)
+            released.unpack(build := self._place / "previous")
+        with self._servers.cluster("kvraft", 3) as cluster:
+            yield Backend(_address(cluster), build=build)
+
+    def _plan(self, backend: Backend, library: str, workers: int, jobs: int) -> Plan:
+        (ledger := self._place / f"q{os.urandom(4).hex()}").touch()
+        return Plan(library, backend.address, str(ledger), workers, self.scaled(jobs))
+
+    @contextlib.contextmanager
+    def _sample(self, backend: Backend, plan: Plan) -> Iterator[Sample]:
+        command = worker_command(
+            backend.build, "jobs_workers", json.dumps(plan), python=backend.python
+        )
+        log_file, pipe = self._place / "workers.log", subprocess.PIPE
+        with (
+            log_file.open("wb") as log,
+            subprocess.Popen(command, bufsize=0, stdin=pipe, stdout=pipe, stderr=log) as parent,
+        ):
+            assert parent.stdin is not None
+            assert parent.stdout is not None
+            if pids := list(map(int, parent.stdout.readline().split())):
+                sample = Sample(plan, pids, time.monotonic())
+                parent.stdin.write(b"\n")
+                yield sample
+        if not pids or not sample.started():
+            raise RuntimeError(f"no job has started:\n{log_file.read_text()}")
+
+    def _verify(self, what: str, planned: Counter[int], starts: Sequence[Start]) -> bool:
+        errors = ledger_errors(planned, starts)
+        self.failures += [f"{what}: {error}" for error in errors]
+        return not errors
+
+    def rates(self, row: str) -> dict[int, float]:
+        """Jobs per second by the number of workers, from their release to the last job's start."""
+        library, jobs = ROWS[row]
+        rates = {}
+        with self._backend(row) as backend:
+            self.versions.add(backend.versions)
+            for workers in (1, SEVERAL, MANY):
+                progress(what := f"{row}, {workers} workers")
+                plan = self._plan(backend, library, workers, jobs)
+                with self._sample(backend, plan) as sample:
+                    starts = sample.drain()
+                self._verify(what, planned_runs(plan), starts)
+                rates[workers] = len(starts) / (starts[-1].at_s - sample.began_s)
+        return rates
+
+    def order(self) -> dict[str, float]:
+        """The result of `lateness_s`; empty if the ledger is wrong."""
+        progress("order")
+        with self._backend(OURS) as backend:
+            plan = self._plan(backend, "Client", MANY, ORDER_JOBS)
+            tenth = plan.jobs // 10
+            plan = plan._replace(failing=tuple(range(0, plan.jobs, 2 * tenth)), fatal=(tenth,))
+            with self._sample(backend, plan) as sample:
+                starts = sample.drain()
+        return lateness_s(plan, starts) if self._verify("order", planned_runs(plan), starts) else {}
+
+    def cpu_ms(self, length: int) -> dict[str, float]:
+        """CPU time per job, while a producer keeps the queue at this length."""
+        progress(what := f"CPU time with {self.scaled(length):,} waiting jobs")
+        with self._servers.cluster("kvraft", 3) as cluster:
+            backend = Backend(_address(cluster))
+            plan = self._plan(backend, "Client", SEVERAL, length)
+            with self._sample(backend, plan) as sample:
+                members = [member.pid for member in cluster.members]
+                figures = asyncio.run(_steady_cpu_ms(sample, members, min(self._scale, 1)))
+        # Most jobs still wait, so the ledger can show only repetitions.
+        starts = sample.starts()
+        self._verify(what, Counter({start.job for start in starts}), starts)
         return figures
 
-    def _start_worker(self, stack: contextlib.ExitStack, name: str, output: Path) -> Process:
-        command = worker_command(ROOT, "jobs", self.name, self.addresses, name, str(output))
-        worker = Process("worker", output)
-        worker.process = stack.enter_context(
-            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+async def _steady_cpu_ms(sample: Sample, members: Sequence[int], scale: float) -> dict[str, float]:
+    """The window opens when every worker has started a job, and so has read the queue.
+
+    One unlucky worker delays it by at most `STALL_S`.
+    """
+    length = put = sample.plan.jobs
+    async with Client(sample.plan.address) as client:
+        queue = client.queue(sample.plan.queue)
+
+        async def refill() -> None:
+            nonlocal put
+            await asyncio.sleep(POLL_S)
+            numbers = range(put, length + sample.started())
+            await put_jobs(queue, numbers)
+            put += len(numbers)
+
+        def usage() -> list[float]:
+            return [sum(map(cpu_seconds, pids)) for pids in (sample.pids, members)]
+
+        idle = set(sample.pids)
+        while idle and time.monotonic() < sample.began_s + STALL_S:
+            await refill()
+            idle -= {start.worker for start in sample.starts()}
+        async with asyncio.timeout(STALL_S):
+            opened_s, count, before = time.monotonic(), sample.started(), usage()
+            while time.monotonic() < opened_s + CPU_WINDOW_S * scale or sample.started() == count:
+                await refill()
+        jobs = sample.started() - count
+        workers, servers = (
+            1000 * (new - old) / jobs for new, old in zip(usage(), before, strict=True)
         )
-        stack.callback(worker.process.kill)
-        return worker
-
-    def _index(self, after_claims_of: str = "") -> int:
-        if self.name == THEIRS:
-            return 0
-        with SyncClient(self.addresses) as client:
-            if after_claims_of:
-                claims = f"{after_claims_of}/claims"
-                wait_until("claims expire", lambda: not client.get(claims, quorum=True).node.nodes)
-            return client.get("/", quorum=True).etcd_index
+    return {
+        "Workers, ms": workers,
+        "Members, ms": servers,
+        "Total, ms": workers + servers,
+        "Start of all workers, s": opened_s - sample.began_s,
+    }
 
 
-@contextlib.contextmanager
-def zookeepers(place: Path) -> Iterator[Side]:
-    """Three ZooKeepers with their defaults, which sync each write."""
-    ports = free_ports(9)
-    peers = "".join(f"server.{n}=127.0.0.1:{ports[3 + n]}:{ports[6 + n]}\n" for n in range(3))
-    servers = []
-    with contextlib.ExitStack() as stack:
-        for number in range(3):
-            (data := place / f"zookeeper{number}").mkdir()
-            (data / "myid").write_text(str(number))
-            (data / "zoo.cfg").write_text(
-                f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\n"
-                "admin.enableServer=false\n"
-                f"clientPort={ports[number]}\nclientPortAddress=127.0.0.1\n{peers}"
-            )
-            main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-            server = Process(data.name, data / "log")
-            with server.log_file.open("wb") as log:
-                command = ["java", "-cp", str(ZOOKEEPER), main, str(data / "zoo.cfg")]
-                server.process = stack.enter_context(launch(command, log, os.environ))
-            stack.callback(server.process.kill)
-            servers.append(server)
-        yield Side(THEIRS, ",".join(f"127.0.0.1:{port}" for port in ports[:3]), servers, place)
-
-
-async def quiet_watch_share(side: Side) -> float:
-    """Return the share of a core that quiet watches add at the one member that serves them all."""
-
-    async def share(seconds: float) -> float:
-        before_s = side.servers[0].cpu_seconds()
-        await asyncio.sleep(seconds)
-        return (side.servers[0].cpu_seconds() - before_s) / seconds
-
-    async def watch(number: int) -> None:
-        # Real clients do not start together.
-        await asyncio.sleep(number * IDLE_CHECK_MAX_S / WATCHES)
-        async with Client(side.addresses.partition(",")[0]) as client:
-            await client.wait(f"/quiet/{number}")
-
-    idle = await share(IDLE_CHECK_MAX_S)
-    tasks = [asyncio.create_task(watch(number)) for number in range(WATCHES)]
-    await asyncio.sleep(2.5 * IDLE_CHECK_MAX_S)  # until the intervals have grown
-    watched = await share(2 * IDLE_CHECK_MAX_S)
-    assert not any(task.done() for task in tasks)
-    return watched - idle
+def _rates_table(benchmark: Benchmark, rates: Mapping[str, Mapping[int, float]]) -> str:
+    header = ["Queue", "Jobs", "1 worker", "Ratio", f"{SEVERAL} workers", "Ratio"]
+    header += [f"{MANY} workers", "Ratio"]
+    rows = []
+    for row, (_, jobs) in ROWS.items():
+        cells = [row, f"{benchmark.scaled(jobs):,}" if row in rates else "not run"]
+        for workers, ours in rates[OURS].items():
+            rate = rates.get(row, {}).get(workers)
+            cells += [f"{rate:,.0f}", f"{ours / rate:.2f}"] if rate else ["", ""]
+        rows.append(cells)
+    return table(header, rows, 1)
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
-    if not ZOOKEEPER.exists():
-        raise MissingProgram("ZooKeeper is missing; on Debian: apt-get install zookeeper")
-    raise_file_limit()
-    with (
-        tempfile.TemporaryDirectory(dir=servers.directory) as place,
-        servers.cluster("kvraft", 3) as cluster,
-    ):
-        members = [cluster.leader(), *cluster.followers()]
-        ours = Side(OURS, ",".join(each.client_url for each in members), members, Path(place))
-        with zookeepers(Path(place)) as theirs:
-            blocking = Side(BLOCKING, ours.addresses, members, Path(place))
-            sides = {THEIRS: theirs, BLOCKING: blocking, OURS: ours}
-            progress("warming up")
-            theirs.sample(WORKERS, JOBS)  # for the JVM's compiler
-            compared = in_rounds(sides, options.rounds, partial(_compared, sides))[""]
-        found = {(name, WORKERS, JOBS): medians(compared[name]) for name in sides}
-        for workers, waiting in FURTHER_ROWS:
-            progress(f"{workers} workers, {waiting} waiting jobs")
-            found[OURS, workers, waiting] = ours.sample(workers, waiting)
-        progress("quiet watches")
-        quiet = asyncio.run(quiet_watch_share(ours))
-    ratio = found[OURS, WORKERS, JOBS]["per_s"] / found[THEIRS, WORKERS, JOBS]["per_s"]
-    header = ("Queue", "Workers", "Waiting", "Jobs/s", "Client, ms", "Servers, ms", "Changes")
-    rows = [
-        (
-            *map(str, case),
-            f"{row['per_s']:.0f}",
-            *(f"{row[n]:.2f}" if n in row else "" for n in ("client_ms", "server_ms", "changes")),
-        )
-        for case, row in found.items()
-    ]
-    text = (
-        f"{table(header, rows, 1)}\n\nClient finishes {ratio:.1f} times as many jobs as kazoo.\n"
-        f"{WATCHES} quiet watches cost their member {quiet:.1%} of a core."
+    rates = {}
+    with tempfile.TemporaryDirectory(dir=servers.directory) as place:
+        benchmark = Benchmark(servers, Path(place), options.scale)
+        for row in ROWS:
+            try:
+                rates[row] = benchmark.rates(row)
+            except MissingProgram as error:
+                benchmark.failures.append(f"not run: {row}: {error}")
+        late_s = benchmark.order()
+        cpu = {benchmark.scaled(length): benchmark.cpu_ms(length) for length in QUEUE_LENGTHS}
+    short, long = cpu[min(cpu)], cpu[max(cpu)]
+    growth = long["Total, ms"] / short["Total, ms"] if short["Total, ms"] else math.inf
+    facts = machine(servers)
+    del facts["etcd"]
+    versions = sorted(filter(None, benchmark.versions))
+    late_rows = [(kind, f"{seconds:.1f}") for kind, seconds in late_s.items()]
+    cpu_rows = [(f"{n:,}", *(f"{each:.2f}" for each in row.values())) for n, row in cpu.items()]
+    parts = (
+        "; ".join((*map(" ".join, facts.items()), *versions)),
+        _rates_table(benchmark, rates),
+        table(("Job", "Longest delay, s"), late_rows, 1),
+        table(("Waiting jobs", *short), cpu_rows, 1),
+        f"A job costs {growth:.2f} times as much CPU time in the long queue.",
     )
-    figures = {" ".join(map(str, case)): row for case, row in found.items()} | {"quiet": quiet}
-    return Report(text, figures, [] if ratio >= 2 else ["less than twice kazoo's jobs per second"])
-
-
-def _compared(sides: dict[str, Side], name: str) -> Iterator[tuple[str, dict[str, float]]]:
-    yield "", sides[name].sample(WORKERS, JOBS)
+    figures = {"machine": facts, "peers": versions, "rates": rates, "late_s": late_s, "cpu": cpu}
+    failures = [*benchmark.failures, *missed_targets(rates, late_s, growth)]
+    return Report("\n\n".join(parts), figures, failures)

@@ -85,14 +85,16 @@ class Servers(NamedTuple):
             yield cluster
 
 
-def worker_command(build: Path, benchmark: str, *arguments: str) -> list[str]:
+def worker_command(
+    build: Path, benchmark: str, *arguments: str, python: str = sys.executable
+) -> list[str]:
     """Return the command that calls a benchmark's function `work` with this build of kvraft."""
     # `benchmarks` is imported before the build is on the path, because a checkout has its own.
     code = (
         "import sys, benchmarks; sys.path.insert(0, sys.argv[1]);"
         f" from benchmarks.{benchmark} import work; work(*sys.argv[2:])"
     )
-    return ["env", f"PYTHONPATH={ROOT}", sys.executable, "-P", "-c", code, str(build), *arguments]
+    return ["env", f"PYTHONPATH={ROOT}", python, "-P", "-c", code, str(build), *arguments]
 
 
 def in_rounds[K, T](

@@ -196,6 +196,13 @@ def launch(
     )
 
 
+def cpu_seconds(pid: int) -> float:
+    """CPU time of all threads of a process, in user and in kernel mode."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    ticks = int(fields[11]) + int(fields[12])  # utime and stime; see proc(5)
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 class Process:
     """A named process with a log file: the common part of members and daemons."""
 
@@ -210,10 +217,7 @@ class Process:
         return self.process.pid
 
     def cpu_seconds(self) -> float:
-        """CPU time of all threads, in user and in kernel mode."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        ticks = int(fields[11]) + int(fields[12])  # utime and stime; see proc(5)
-        return ticks / os.sysconf("SC_CLK_TCK")
+        return cpu_seconds(self.pid)
 
     def resident_bytes(self) -> int:
         pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
