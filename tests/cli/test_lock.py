@@ -94,7 +94,7 @@ def test_once_per_does_not_count_attempts_that_never_got_the_lock(machines):
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as in a script's background jobs
     waiting = machines.lock(*once, "x", "--", "echo", "no")
     signal.signal(signal.SIGINT, before)
-    machines.wait_places(3)  # with the mark of --once-per
+    machines.wait_places(2)
     waiting.send_signal(signal.SIGTERM)
     assert waiting.communicate()[0] == ""
     first.send_signal(signal.SIGTERM)
@@ -148,9 +148,8 @@ def test_once_per_interval_is_checked_after_acquiring_the_lock(machines, kvraft_
     first = machines.lasting("--ttl", "1d")
     for count in (1, 2):
         machines.lock("--ttl", "1d", "--once-per", "1h", "x", "--", "echo", "report")
-        machines.wait_places(count + 2)  # with the holder and the mark of --once-per
+        machines.wait_places(count + 1)  # with the holder
         kvraft_server.advance(3601)
-        machines.wait_places(count + 1)
     first.terminate()
     assert sorted(process.communicate()[0] for process in machines.started[1:]) == ["", "report\n"]
 

@@ -153,6 +153,15 @@ def test_the_command_in_a_denial_grants_the_access(site):
             attempt()
 
 
+def test_once_per_works_with_a_grant_for_only_its_name(site):
+    site.grant("/other")
+    with site.client() as client:
+        with pytest.raises(kvraft.Unauthorized, match="auth grant web /_locks/report`"):
+            client.once_per("report", 3600)
+        site.grant("/_locks/report")
+        assert [client.once_per("report", 3600) for _ in range(2)] == [True, False]
+
+
 def test_flanneld_acquires_a_subnet(site, tmp_path, monkeypatch):
     monkeypatch.setattr(iptables, "_PROGRAM", "no-iptables")
     site.grant("/coreos.com/network")
