@@ -6,8 +6,13 @@ v2 API, in snake case. (etcd-2.3.8.md, section 5.)
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from kvraft.client.codec import MemberRecord as MemberRecord
+
+# The value of a work queue's job begins with this text. A queue is ordered by `created_index`, so a
+# tool that copies such keys must create them in that order.
+JOB_PREFIX: Final = '{"kvraft_job":'
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,8 @@ from collections.abc import Iterator, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
-from kvraft.client.model import KeyNode
+from kvraft.client.model import JOB_PREFIX, KeyNode
+from kvraft.client.tree import parent_of
 
 # A server returns this character for each byte that is not valid UTF-8.
 REPLACEMENT_CHAR = "\N{REPLACEMENT CHARACTER}"
@@ -22,11 +23,13 @@ class Entry(NamedTuple):
     """A file (`value` is text) or a directory (`value` is None).
 
     `expires_at` is None for a permanent key; `modified` is the node's modifiedIndex, 0 if unknown.
+    `position` is the createdIndex of a work queue's job, which orders it, and 0 for any other node.
     """
 
     value: str | None
     expires_at: float | None = None
     modified: int = 0
+    position: int = 0
 
     @property
     def is_dir(self) -> bool:
@@ -50,6 +53,8 @@ class DifferenceKind(StrEnum):
     TYPE = "type"
     # TTL means that the values are equal, but the expiry times differ or only one side has a TTL.
     TTL = "ttl"
+    # ORDER means that a job has another place in its queue; see `misplaced_jobs`.
+    ORDER = "order"
 
 
 class Difference(NamedTuple):
@@ -90,7 +95,42 @@ def entry_of(node: KeyNode, now: float) -> Entry:
         expires_at = now + max(0, node.ttl)
     elif node.expiration is not None:
         expires_at = now
-    return Entry(None if node.dir else node.value or "", expires_at, node.modified_index)
+    value = None if node.dir else node.value or ""
+    return Entry(value, expires_at, node.modified_index, position_of(value, node.created_index))
+
+
+def position_of(value: str | None, created_index: int | str) -> int:
+    """Return `Entry.position` for a node."""
+    return int(created_index) if value and value.startswith(JOB_PREFIX) else 0
+
+
+def job_queues(tree: Mapping[str, Entry]) -> list[list[str]]:
+    """Return the keys of the jobs in each directory, oldest first."""
+    queues: dict[str, list[str]] = {}
+    for _, key in sorted((entry.position, key) for key, entry in tree.items() if entry.position):
+        queues.setdefault(parent_of(key), []).append(key)
+    return list(queues.values())
+
+
+def misplaced_jobs(
+    source: Mapping[str, Entry], target: Mapping[str, Entry]
+) -> Iterator[Difference]:
+    """Yield the jobs to create again at the target, in this order, to get the source's order.
+
+    A job can move only to the end of its queue, so all jobs after a misplaced one must follow it.
+    """
+    for keys in job_queues(source):
+        last_position: float = 0
+        for key in keys:
+            found = target.get(key)
+            if found is None or not found.position:
+                # The job has no copy yet, which `compare` reports.
+                continue
+            if found.position > last_position:
+                last_position = found.position
+            else:
+                last_position = math.inf
+                yield Difference(key, DifferenceKind.ORDER, source[key], found)
 
 
 def flatten(node: KeyNode | None, now: float) -> Tree:

@@ -71,6 +71,17 @@ async def test_v2_keys_return_with_their_bytes_and_ttls_and_later_writes_stay(tm
 
 
 @pytest.mark.asyncio
+async def test_jobs_return_in_their_order(tmp_path, tool):
+    async with serving(tmp_path) as (server,), Client(server.member.url) as client:
+        keys = [await client.queue("/mail").put(number) for number in range(50)]
+        await client.delete("/mail", recursive=True)
+        await back_up_before_deletion(tool, server.member, "/mail", tmp_path / "before")
+        await tool("restore-keys", tmp_path / "before", "/mail", "--endpoints", server.member.url)
+        jobs = (await client.get("/mail/jobs", quorum=True)).node.nodes
+        assert [job.key for job in sorted(jobs, key=lambda job: job.created_index)] == keys
+
+
+@pytest.mark.asyncio
 async def test_v3_keys_return_with_their_leases_under_auth(tmp_path, tool):
     async with serving(tmp_path) as (client,):
         keys = {b"app/\xff\0": 0, b"app/leased": 1, b"app/revoked": 2, b"app/changed": 0}
