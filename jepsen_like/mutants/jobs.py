@@ -3,35 +3,33 @@
 from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, LayerRuns, define, wraps
-from kvraft.client.job import Job, _Attempt
+from kvraft.client.attempt import Attempt
+from kvraft.client.job import Job
 
 
 @wraps(Job, "_report")
-def _lost_job_counts_as_done(original: Function, job: Job[Any], error: Any, *rest: Any) -> Any:
-    is_handled = original(job, error, *rest)
+def _lost_job_counts_as_done(original: Function, job: Job[Any], error: Any, *rest: Any) -> None:
+    original(job, error, *rest)
     if error is None:
-        job._taken.outcome = ""
-    return is_handled
+        job._taken.failure = None
 
 
-@wraps(_Attempt, "begin")
-async def _deleted_before_the_work(original: Function, attempt: _Attempt) -> None:
+@wraps(Attempt, "take")
+async def _deleted_before_the_work(original: Function, attempt: Attempt) -> None:
     await original(attempt)
     if attempt.index:
-        await attempt._operations.delete(attempt.key)
+        await attempt._store.delete(attempt.key)
 
 
-@wraps(_Attempt, "begin")
-async def _claim_not_refreshed(original: Function, attempt: _Attempt) -> None:
-    await original(attempt)
-    for leased in attempt._lease._keys.values():
-        leased.cancel_refresh()
+@wraps(Attempt, "start")
+def _claim_not_refreshed(original: Function, attempt: Attempt) -> None:
+    attempt._has_started = True
 
 
-@wraps(_Attempt, "_replace")
-async def _attempt_not_counted(original: Function, attempt: _Attempt, record: Any) -> Any:
+@wraps(Attempt, "take")
+async def _attempt_not_counted(original: Function, attempt: Attempt) -> None:
     attempt.record = attempt.record._replace(attempts=attempt._before.attempts)
-    return await original(attempt, record._replace(attempts=attempt._before.attempts))
+    await original(attempt)
 
 
 MUTANTS: Final = (

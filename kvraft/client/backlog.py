@@ -1,58 +1,52 @@
-"""A client's copy of a work queue, which tells its workers the oldest free job.
+"""A client's copy of a work queue, which proposes jobs to its workers. The store decides.
 
-    DIRECTORY/jobs/ID       a `JobRecord`; the order is that of creation
-    DIRECTORY/claims/ID     has a TTL; the job is free while this key is missing
+A watch keeps the copy current, and the workers get the oldest free job. But all clients want that
+job, and each pays for the events of all others. So a client that keeps losing races in a long queue
+**closes its watch**, and works through its copy. After each further loss it skips some jobs, which
+the winner is about to take. The clients thus spread over the first stretch of the queue.
 
-A watch keeps the copy current, so the cost of a job does not depend on the length of the queue. The
-copy only proposes jobs: the store decides who gets one.
+Such a client reads the queue again after a few seconds, or when its copy is used up. That finds
+retries, the jobs of dead workers, and skipped jobs that nobody has taken.
 """
 
 import asyncio
+import contextlib
 import heapq
-import json
+import random
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvraft.client.errors import KeyNotFound, NotADirectory
+from kvraft.client.job_record import JOBS, JobRecord, claim_in_force
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import Tree, parent_of
 from kvraft.client.watcher import resync_on_reconnect
 
-FORMAT: Final = 1
-JOBS: Final = "/jobs"
+# A client forgets one lost race in this time. So it skips just enough to lose about that often.
+LOSS_MEMORY_S: Final = 2.0
+# With n recent losses, a client skips up to this to the power of n jobs.
+SKIP_BASE: Final = 4
+# This many losses allow a skip of 1,024 jobs, which is about a second of the whole queue's work.
+MAX_LOSSES: Final = 5
+# A client closes its watch beyond this many recent losses, so a chance collision keeps the order.
+CROWDED_LOSSES: Final = 2
+# With fewer free jobs, the clients have no room to spread, and would soon read the queue again.
+LONG_QUEUE: Final = 50
+# The events of one job cost about as much as reading this many keys.
+KEYS_PER_JOB: Final = 10
+# The longest time without a watch, which bounds how late a retry starts.
+UNWATCHED_S: Final = 8.0
+# Beyond this many keys, that time grows with the queue, so that reading it costs no more per job.
+UNWATCHED_KEYS: Final = 10_000
 
 
-class JobRecord(NamedTuple):
-    """The value of a job's key. `worker` identifies the latest attempt."""
+class WorkerClaim(NamedTuple):
+    """A claim as it was created, with the time just before that request was sent."""
 
-    value: str
-    attempts: int = 0
-    failed: bool = False
-    error: str = ""
-    worker: str = ""
-
-    def text(self) -> str:
-        return json.dumps({"kvraft_job": FORMAT, **self._asdict()})
-
-    @classmethod
-    def parse(cls, text: str | None) -> JobRecord | None:
-        """Return the record; None if the text is anything else."""
-        try:
-            document = json.loads(text or "")
-        except ValueError, RecursionError:
-            return None
-        match document:
-            case {
-                "kvraft_job": version,
-                "value": str(value),
-                "attempts": int(attempts),
-                "failed": bool(failed),
-                "error": str(error),
-                "worker": str(worker),
-            } if version == FORMAT:
-                return cls(value, attempts, failed, error, worker)
-        return None
+    node: KeyNode
+    ttl: int
+    sent_s: float
 
 
 class Backlog:
@@ -65,26 +59,27 @@ class Backlog:
     def __init__(
         self, operations: KeyOperations, directory: str, on_unused: Callable[[], object]
     ) -> None:
+        self.jobs = directory + JOBS
+        self.spare_claims: list[WorkerClaim] = []  # no job names these
         self._on_unused = on_unused
         self._waiters = 0
-        self.jobs = directory + JOBS
-        self._claims = f"{directory}/claims"
         self._operations = operations
         self._tree = Tree(directory)
-        self._free: dict[str, KeyNode] = {}
-        # A heap of created indices and keys. An item counts only while its key is in `_free`.
+        # These jobs may be free. Their records are parsed only when their turn comes.
+        self._offered: set[str] = set()
+        # A heap of created indices and keys. An item counts only while its key is in `_offered`.
         self._order: list[tuple[int, str]] = []
+        self._waiting_for: dict[str, set[str]] = {}  # the jobs that each claim keeps from running
         self._changed = asyncio.Event()
         # Idle workers take turns, so that a new job wakes only one of them.
         self._turn = asyncio.Lock()
         self._watch_task: asyncio.Task[None] | None = None
-
-    def claim_of(self, key: str) -> str:
-        """Return the key of a job's claim."""
-        return self._claims + key.removeprefix(self.jobs)
+        self._losses_end_s = 0.0  # when all losses are forgotten
+        self._unwatched_s = 0.0  # how long to do without the watch; 0 to keep it
+        self._used_up = asyncio.Event()
 
     async def pop(self, *, wait: bool) -> tuple[KeyNode, JobRecord] | None:
-        """Hand out the oldest free job. It is offered again when it or its claim changes.
+        """Hand out the oldest free job. It is offered again when it changes.
 
         Without `wait`, None means that a linearizable read has shown no free job.
         """
@@ -107,22 +102,45 @@ class Backlog:
             self._waiters -= 1
 
     def offer(self, key: str) -> None:
-        """Record whether a job is free, according to the copy."""
-        node = self._tree.files.get(key)
-        if node is None or self.claim_of(key) in self._tree.files:
-            self._free.pop(key, None)
-        else:
-            self._free[key] = node
+        """Make a job a candidate, or stop that if the copy no longer has it."""
+        if (node := self._tree.files.get(key)) is None:
+            self._offered.discard(key)
+        elif key not in self._offered:
+            self._offered.add(key)
             heapq.heappush(self._order, (node.created_index, key))
             self._changed.set()
-        while self._order and self._order[0][1] not in self._free:
+        while self._order and self._order[0][1] not in self._offered:
             heapq.heappop(self._order)
+
+    def has_seen_removal(self, node: KeyNode) -> bool:
+        """Whether the copy shows that this key no longer exists."""
+        return node.modified_index <= self._tree.index and node.key not in self._tree.files
+
+    def record_loss(self, seed: int) -> None:
+        """Get out of the way of a race's winner. `seed` differs between the losers."""
+        now_s, rng = asyncio.get_running_loop().time(), random.Random(seed)
+        losses = min(max(0.0, self._losses_end_s - now_s) / LOSS_MEMORY_S + 1, MAX_LOSSES)
+        self._losses_end_s = now_s + losses * LOSS_MEMORY_S
+        offered, keys = len(self._offered), len(self._tree.files)
+        if self._unwatched_s:
+            for _ in range(rng.randint(0, min(int(SKIP_BASE**losses), offered))):
+                self._offered.discard(heapq.heappop(self._order)[1])
+        elif losses > CROWDED_LOSSES and offered > LONG_QUEUE + keys / KEYS_PER_JOB:
+            # Clients that read the queue together would all start at the same job.
+            self._unwatched_s = rng.uniform(0.5, 1) * UNWATCHED_S * max(1, keys / UNWATCHED_KEYS)
+            self._used_up.clear()
 
     def _pop_oldest(self) -> tuple[KeyNode, JobRecord] | None:
         while self._order:
-            node = self._free.pop(heapq.heappop(self._order)[1], None)
-            if node and (record := JobRecord.parse(node.value)) and not record.failed:
-                return node, record
+            if (key := heapq.heappop(self._order)[1]) not in self._offered:
+                continue
+            self._offered.remove(key)
+            node = self._tree.files[key]
+            if (record := JobRecord.parse(node.value)) and not record.failed:
+                if (claim := claim_in_force(key, record, self._tree.files)) is None:
+                    return node, record
+                self._waiting_for.setdefault(claim, set()).add(key)
+        self._used_up.set()
         return None
 
     async def _reload_and_pop(self) -> tuple[KeyNode, JobRecord] | None:
@@ -132,20 +150,33 @@ class Backlog:
             return None
         if result.etcd_index > self._tree.index:
             self._apply(Resync(result.node, result.etcd_index, "no job was free"))
+        else:
+            self._offer_all()
         return self._pop_oldest()
 
     async def _follow(self) -> None:
+        while await self._watch_until_crowded():
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._used_up.wait(), self._unwatched_s)
+
+    async def _watch_until_crowded(self) -> bool:
+        """Return False if the copy is no longer needed."""
         # The slash lets the permission `DIRECTORY/*` cover the watch.
         watch = self._operations.watch(f"{self._tree.root}/", recursive=True, initial=True)
         async with resync_on_reconnect(watch):
             async for change in watch:
+                if isinstance(change, Resync):
+                    self._unwatched_s = 0
                 # A reload may have overtaken the watch.
                 if isinstance(change, Resync) or change.index > self._tree.index:
                     self._apply(change)
                 if not self._tree.files and not self._waiters:
                     self._watch_task = None
                     self._on_unused()
-                    return
+                    break
+                if self._unwatched_s:
+                    return True
+        return False
 
     def _on_watch_end(self, task: asyncio.Task[None]) -> None:
         self._changed.set()
@@ -154,14 +185,22 @@ class Backlog:
 
     def _apply(self, change: WatchEvent | Resync) -> None:
         keys = self._tree.take(change)
+        if isinstance(change, Resync):
+            self._offer_all()
+        else:
+            for key in keys:
+                if parent_of(key) == self.jobs:
+                    self.offer(key)
+                for job in self._waiting_for.pop(key, ()):
+                    self.offer(job)
         for directory in (self._tree.root, self.jobs):
             if directory in self._tree.files:
                 raise NotADirectory(104, "Not a directory", directory, change.index)
-        if isinstance(change, Resync):
-            # A claim may have come and gone unseen, so every job is offered again.
-            self._free.clear()
-            self._order.clear()
-            keys = list(self._tree.files)
-        for key in keys:
-            if (parent := parent_of(key)) in (self.jobs, self._claims):
-                self.offer(self.jobs + key.removeprefix(parent))
+
+    def _offer_all(self) -> None:
+        nodes = self._tree.files.values()
+        self._order = [(n.created_index, n.key) for n in nodes if parent_of(n.key) == self.jobs]
+        heapq.heapify(self._order)
+        self._offered = {key for _, key in self._order}
+        self._waiting_for.clear()
+        self._changed.set()

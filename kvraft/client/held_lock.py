@@ -5,6 +5,7 @@ A claim is a lock on a well-known key; the leadership of an election is a lock, 
 
 import asyncio
 import logging
+import math
 import os
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
@@ -68,6 +69,18 @@ class Contender(Protocol):
         """Release the lock, or stop waiting for it."""
 
 
+class OutageWarnings:
+    """Logs the errors of an outage at intervals, also if a caller polls with a short timeout."""
+
+    def __init__(self) -> None:
+        self._next_s = -math.inf
+
+    def warn(self, what: str, error: str) -> None:
+        if (now_s := asyncio.get_running_loop().time()) >= self._next_s:
+            self._next_s = now_s + WARN_INTERVAL_S
+            log.warning("cannot acquire the %s, retrying: %s", what, error)
+
+
 class LockBase:
     """Tracks whether a lock is held, and by whom; base of `Lock`, `Claim` and `Election`.
 
@@ -79,6 +92,7 @@ class LockBase:
     _noun = "lock"  # what messages call this object
     # How long a cancelled caller waits for the release; None if the release is short anyway.
     _release_grace_s: float | None = None
+    _contender_has_timeout = False  # if so, it raises TimeoutError itself
 
     def __init__(self, operations: KeyOperations, contender: Contender, directory: str) -> None:
         self.directory = directory
@@ -94,6 +108,7 @@ class LockBase:
         # `_pid` is the process that acquired the lock. It is used to detect a fork.
         self._pid = 0
         self._last_error = ""
+        self._warnings = OutageWarnings()
         self._lost_by_close = asyncio.Event()
         self._guarded_task: asyncio.Task[object] | None = None
         self._cancel_count_at_entry = 0
@@ -163,7 +178,7 @@ class LockBase:
             )
         self._key_owners.add(self)
         wait = timeout_s is None or timeout_s > 0
-        limit = asyncio.timeout(timeout_s if wait else None)
+        limit = asyncio.timeout(timeout_s if wait and not self._contender_has_timeout else None)
         has_local_lock = acquired = False
         try:
             async with limit:
@@ -196,8 +211,7 @@ class LockBase:
 
     async def _acquire_with_retries(self, wait: bool) -> bool:
         """With `wait`, retry during outages, and log them: a wrong URL looks the same."""
-        now_s = asyncio.get_running_loop().time
-        self._last_error, warn_at_s = "", now_s()
+        self._last_error = ""
         while True:
             try:
                 with naming_grant(self._operations, self.directory):
@@ -207,10 +221,7 @@ class LockBase:
                 if not wait or error._is_permanent:
                     raise
                 self._last_error = str(error)
-            if now_s() >= warn_at_s:
-                warn_at_s = now_s() + WARN_INTERVAL_S
-                what = f"{self._noun} {self.directory}"
-                log.warning("cannot acquire the %s, retrying: %s", what, self._last_error)
+            self._warnings.warn(f"{self._noun} {self.directory}", self._last_error)
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _release(self) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from abc import abstractmethod
+from collections.abc import Sequence
 from functools import cached_property
 from typing import Any
 
@@ -309,8 +310,8 @@ class KeyMethods(KeyOperations):
         *,
         codec: Codec[V] = JSON,
         ttl: int = 30,
-        attempts: int = 5,
-        retry_delay_s: int = 10,
+        attempts: int | None = None,
+        retry_delay_s: int | Sequence[int] = 10,
     ) -> Queue[V]:
         """Return a `Queue` of jobs, each of which runs at least once.
 
@@ -318,8 +319,10 @@ class KeyMethods(KeyOperations):
             name: The directory of the queue, such as "emails" or "/shop/emails".
             codec: Converts and validates the jobs; JSON by default.
             ttl: The seconds until the job of a dead worker returns. A job may run for longer.
-            attempts: A job is set aside after this many attempts.
-            retry_delay_s: The whole seconds from a failure to the next attempt.
+            attempts: A job is set aside after this many attempts. The default is 5, or as many as
+                it takes to use each of the delays.
+            retry_delay_s: The whole seconds from a failure to the next attempt. A sequence has the
+                delay after each attempt, and its last one repeats.
         """
         return Queue(self, name, codec, ttl, attempts, retry_delay_s)
 

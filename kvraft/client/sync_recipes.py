@@ -9,6 +9,7 @@ computes or waits. That thread cannot interrupt a block whose lock is lost: test
 
 import asyncio
 import contextlib
+import sys
 import threading
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, MutableMapping, ValuesView
 from typing import Any, Final, Self, overload
@@ -203,6 +204,7 @@ class SyncJob[V = Any](SyncLockBase[Job[V]]):
         return self._wrapped.attempt
 
     def __enter__(self) -> Self:
+        self._wrapped._handled_at_entry = sys.exception()
         self._acquire(self._wrapped._take)
         return self
 
@@ -210,17 +212,18 @@ class SyncJob[V = Any](SyncLockBase[Job[V]]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: object
     ) -> bool:
         try:
-            return self._wrapped._report(error)
+            self._wrapped._report(error, isinstance(error, Exception))
         finally:
             self._portal.call_if_open(self._wrapped._release)
+        return self._wrapped._survives(error)
 
 
 class SyncQueue[V = Any](SyncProxy[Queue[V]]):
     """A blocking work queue, which threads may share; created by `SyncClient.queue`."""
 
-    def put(self, value: V) -> str:
+    def put(self, value: V, *, delay_s: int = 0) -> str:
         """Add a job, and return its key; see `Queue.put`."""
-        key: str = self._portal.call(self._wrapped.put, value)
+        key: str = self._portal.call(self._wrapped.put, value, delay_s=delay_s)
         return key
 
     def take(self, *, timeout_s: float | None = None) -> SyncJob[V]:
@@ -231,7 +234,9 @@ class SyncQueue[V = Any](SyncProxy[Queue[V]]):
         """Return the jobs that were set aside, oldest first."""
         return self._portal.call(self._wrapped.failed)
 
+    stats = blocking(Queue.stats)
     requeue = blocking(Queue.requeue)
+    discard = blocking(Queue.discard)
 
 
 class SyncMapping[V = Any](MutableMapping[str, V]):

@@ -1,22 +1,72 @@
-"""A work queue with at-least-once delivery. `backlog.py` has its keys, and `job.py` its rules."""
+"""A work queue with at-least-once delivery: what producers and operators call.
 
+`job_record.py` has its keys, `job.py` a worker's block, and `attempt.py` a worker's writes.
+"""
+
+import asyncio
+import contextlib
+import time
 import uuid
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
-from kvraft.client.backlog import JOBS, Backlog, JobRecord
-from kvraft.client.errors import KeyNotFound
-from kvraft.client.job import Job
+from kvraft.client.attempt import Policy, QueueStore
+from kvraft.client.backlog import Backlog
+from kvraft.client.errors import (
+    ClientError,
+    CompareFailed,
+    DidNotHappen,
+    EtcdError,
+    KeyNotFound,
+    NotADirectory,
+    OutcomeUnknown,
+)
+from kvraft.client.held_lock import OutageWarnings
+from kvraft.client.job import Job, Taker
+from kvraft.client.job_record import (
+    JOBS,
+    MAX_JOB_BYTES,
+    WORKER_LOST,
+    JobRecord,
+    claim_in_force,
+    claim_key,
+)
+from kvraft.client.model import KeyNode
 from kvraft.client.operations import rewrite
 from kvraft.client.refresher import check_ttl
 from kvraft.client.requests import stored_key
+from kvraft.client.tree import parent_of
 from kvraft.client.value_codec import Codec
-lazy from kvraft.client.key_methods import KeyMethods
 
-# A worker rewrites a job with its error. With this limit, that always fits into a request.
-MAX_JOB_BYTES: Final = 1 << 20
+# With the default delay, a job outlasts a restart of the service that it calls.
+DEFAULT_ATTEMPTS: Final = 5
+# Reading a queue lets other tasks run after this many jobs, which take about 5 ms.
+JOBS_PER_TURN: Final = 1000
 NOT_A_JOB: Final = "this key was not written by `put`, or by a newer release"
+ERROR_NOT_STORED: Final = "the quota was full, so only the worker's log has the error"
+
+
+@dataclass(frozen=True)
+class QueueStats:
+    """The jobs of a queue at one moment; returned by `Queue.stats`.
+
+    Attributes:
+        waiting: The jobs that a worker can take now.
+        running: The jobs that a worker holds. A dead worker's job counts until its claim expires.
+        delayed: The jobs that wait for the delay of `put`, or for their retry.
+        failed: The jobs that were set aside.
+        oldest_waiting_s: The longest time for which a waiting job has been due; None if no waiting
+            job has a time. It compares this machine's clock with that of the job's writer.
+    """
+
+    waiting: int
+    running: int
+    delayed: int
+    failed: int
+    oldest_waiting_s: float | None
 
 
 @dataclass(frozen=True)
@@ -24,16 +74,20 @@ class FailedJob[V = Any]:
     """A job that was set aside.
 
     Attributes:
-        key: The job's key. Pass it to `Queue.requeue`, or to `Client.delete` to discard the job.
+        key: The job's key. Pass it to `Queue.requeue` or `Queue.discard`.
         attempts: How often the job was taken.
         error: The exception of the last attempt, or the loss of its worker.
         text: The job's value, not decoded.
+        failed_at: When it was set aside, by the worker's clock; None if that was not stored.
+        traceback: The last 2,000 characters of the exception's traceback; may be empty.
     """
 
     key: str
     attempts: int
     error: str
     text: str
+    failed_at: datetime | None
+    traceback: str = field(repr=False)
     _codec: Codec[V] = field(repr=False, compare=False)
 
     @property
@@ -57,81 +111,163 @@ class Queue[V = Any]:
 
     def __init__(
         self,
-        operations: KeyMethods,
+        store: QueueStore,
         name: str,
         codec: Codec[V],
         ttl: int,
-        attempts: int,
-        retry_delay_s: int,
+        attempts: int | None,
+        retry_delay_s: int | Sequence[int],
     ) -> None:
         self.directory = stored_key(name)
         if self.directory == "/":
             raise ValueError(f"a queue's name must not be empty or only slashes: {name!r}")
+        delays_s = tuple(retry_delay_s) if isinstance(retry_delay_s, Sequence) else (retry_delay_s,)
+        if not delays_s:
+            raise ValueError("retry_delay_s must have at least one delay")
+        for delay_s in delays_s:
+            check_ttl(delay_s, "retry_delay_s", lowest=0)
+        if attempts is None:
+            attempts = max(DEFAULT_ATTEMPTS, len(delays_s) + 1)
         if not isinstance(attempts, int) or attempts < 1:
             raise ValueError(f"attempts must be a whole number, at least 1, not {attempts!r}")
-        self.ttl = check_ttl(ttl)
-        self.attempts = attempts
-        self.retry_delay_s = check_ttl(retry_delay_s, "retry_delay_s", lowest=0)
-        self._operations = operations
-        self._key_owners = operations._key_owners
+        self._policy = Policy(check_ttl(ttl), attempts, delays_s)
+        self._store = store
         self._codec = codec
         self._jobs = self.directory + JOBS
+        self._warnings = OutageWarnings()
 
     def __repr__(self) -> str:
         return f"<Queue {self.directory}>"
 
-    @property
-    def _backlog(self) -> Backlog:
+    def _get_backlog(self) -> Backlog:
         """Only workers have a copy of the queue, and those of one client share it."""
-        backlogs = self._operations._backlogs
-        forget = partial(backlogs.pop, self.directory, None)
-        return backlogs.get(self.directory) or backlogs.setdefault(
-            self.directory, Backlog(self._operations, self.directory, forget)
-        )
+        backlogs = self._store._backlogs
+        if self.directory not in backlogs:
+            forget = partial(backlogs.pop, self.directory, None)
+            backlogs[self.directory] = Backlog(self._store, self.directory, forget)
+        return backlogs[self.directory]
 
-    async def put(self, value: V) -> str:
+    async def put(self, value: V, *, delay_s: int = 0) -> str:
         """Add a job, and return its key.
+
+        Args:
+            value: What the worker gets as `job.value`.
+            delay_s: The whole seconds until a worker can take the job, by the cluster's clock.
 
         Raises:
             DidNotHappen: The job was not added.
             OutcomeUnknown: The job may have been added. Putting it again can run it twice.
             ValueError: The job is larger than 1 MiB.
         """
-        text = JobRecord(self._codec._to_text(value)).text()
+        check_ttl(delay_s, "delay_s", lowest=0)
+        text = JobRecord(self._codec._to_text(value), since=time.time() + delay_s).text()
         if len(text) > MAX_JOB_BYTES:
             raise ValueError(f"a job must have at most {MAX_JOB_BYTES} bytes, not {len(text)}")
         # A store that has lost data repeats in-order names, so a worker could mistake the job.
-        return (await self._operations.create(f"{self._jobs}/{uuid.uuid4().hex}", text)).key
+        key = f"{self._jobs}/{uuid.uuid4().hex}"
+        if not delay_s:
+            return (await self._store.create(key, text)).key
+        try:
+            await self._store.create(claim_key(key), "", ttl=delay_s)
+        except OutcomeUnknown as error:
+            raise DidNotHappen(f"the job was not added: {error}") from error
+        try:
+            return (await self._store.create(key, text)).key
+        except DidNotHappen, EtcdError:
+            # A long delay would use up quota until it expires.
+            with contextlib.suppress(ClientError):
+                await self._store.delete(claim_key(key))
+            raise
 
     def take(self, *, timeout_s: float | None = None) -> Job[V]:
         """Return a context manager that waits for the oldest free job, also through outages.
 
         Args:
-            timeout_s: Entering the block raises TimeoutError after this time. With 0, it does so
-                if no job is free now. None waits indefinitely.
+            timeout_s: Entering the block raises TimeoutError if no job was free within this time.
+                With 0, it does so if no job is free now. None waits indefinitely.
         """
-        return Job(self, timeout_s)
+        taker = Taker(self._store, self.directory, self._get_backlog, self._policy, timeout_s)
+        return Job(taker, self._codec, self._warnings)
+
+    async def stats(self) -> QueueStats:
+        """Count the jobs in each state. This reads the whole queue."""
+        running = delayed = failed = 0
+        due_times = []
+        for _, record, claim in await self._read():
+            if record.failed:
+                failed += 1
+            elif claim is None:
+                due_times.append(record.since)
+            elif record.claim or (record.error == WORKER_LOST and not record.since):
+                # The second kind is held by a worker that knows only format 1.
+                running += 1
+            else:
+                delayed += 1
+        oldest = min(filter(None, due_times), default=None)
+        age_s = None if oldest is None else max(0.0, time.time() - oldest)
+        return QueueStats(len(due_times), running, delayed, failed, age_s)
 
     async def failed(self) -> list[FailedJob[V]]:
         """Return the jobs that were set aside, oldest first. This reads the whole queue."""
-        try:
-            nodes = (await self._operations.get(self._jobs, quorum=True)).node.nodes
-        except KeyNotFound:
-            return []
-        found = []
-        for node in sorted(nodes, key=lambda node: node.created_index):
-            record = JobRecord.parse(node.value) or JobRecord(node.value or "", 0, True, NOT_A_JOB)
-            if record.failed:
-                job = FailedJob(node.key, record.attempts, record.error, record.value, self._codec)
-                found.append(job)
-        return found
+        jobs = [(node, record) for node, record, _ in await self._read() if record.failed]
+        return [
+            FailedJob(
+                node.key,
+                record.attempts,
+                record.error or ERROR_NOT_STORED,
+                record.value,
+                datetime.fromtimestamp(record.since, UTC) if record.since else None,
+                record.traceback,
+                self._codec,
+            )
+            for node, record in sorted(jobs, key=lambda job: job[0].created_index)
+        ]
 
     async def requeue(self, key: str) -> None:
         """Give a failed job new attempts. Raises KeyError if `key` is no failed job."""
 
         def reset(text: str | None) -> str | None:
             record = JobRecord.parse(text)
-            return JobRecord(record.value).text() if record and record.failed else None
+            if record is None or not record.failed:
+                return None
+            return JobRecord(record.value, since=time.time()).text()
 
-        if not key.startswith(f"{self._jobs}/") or not await rewrite(self._operations, key, reset):
+        if not self._is_job_key(key) or not await rewrite(self._store, key, reset):
             raise KeyError(key)
+
+    async def discard(self, key: str) -> None:
+        """Delete a failed job. Raises KeyError if `key` is no failed job."""
+        with contextlib.suppress(KeyNotFound, CompareFailed):
+            if self._is_job_key(key):
+                node = (await self._store.get(key, quorum=True)).node
+                if not node.dir and _record_of(node).failed:
+                    await self._store.compare_and_delete(key, prev_index=node.modified_index)
+                    return
+        raise KeyError(key)
+
+    def _is_job_key(self, key: str) -> bool:
+        return key.startswith("/") and parent_of(key) == self._jobs
+
+    async def _read(self) -> list[tuple[KeyNode, JobRecord, str | None]]:
+        """Return each job, with the claim that keeps it from being free."""
+        try:
+            # The slash lets the permission `DIRECTORY/*` cover the read.
+            result = await self._store.get(f"{self.directory}/", recursive=True, quorum=True)
+        except KeyNotFound:
+            return []
+        files = {node.key: node for node in result.node.walk() if not node.dir}
+        for directory in (self.directory, self._jobs):
+            if directory in files:
+                raise NotADirectory(104, "Not a directory", directory, result.etcd_index)
+        jobs = []
+        for node in files.values():
+            if self._is_job_key(node.key):
+                record = _record_of(node)
+                jobs.append((node, record, claim_in_force(node.key, record, files)))
+                if len(jobs) % JOBS_PER_TURN == 0:
+                    await asyncio.sleep(0)
+        return jobs
+
+
+def _record_of(node: KeyNode) -> JobRecord:
+    return JobRecord.parse(node.value) or JobRecord(node.value or "", 0, True, NOT_A_JOB)

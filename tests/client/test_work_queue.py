@@ -7,8 +7,7 @@ import threading
 import pytest
 
 import kvraft
-from kvraft.client.backlog import JobRecord
-from kvraft.client.job import WORKER_LOST
+from kvraft.client.job_record import WORKER_LOST, JobRecord
 from kvraft.client.work_queue import MAX_JOB_BYTES, NOT_A_JOB
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft.testing.virtual import now
@@ -37,7 +36,7 @@ async def test_jobs_run_oldest_first_and_leave_no_key():
     await asyncio.sleep(31)
     assert not keys.keys()
     assert (keys._backlogs, asyncio.all_tasks()) == ({}, {asyncio.current_task()})
-    assert keys.index - before == 5 * 20
+    assert keys.index - before == 3 * 20 + 2  # one claim serves all jobs
 
 
 @VIRTUAL
@@ -150,7 +149,7 @@ async def test_idle_workers_send_nothing_and_do_not_race_within_a_client():
     for number in range(10):
         await keys.queue("q").put(number)
     await asyncio.gather(*tasks)
-    assert len(keys.calls) == 4 * 10
+    assert sum("/q/jobs/" in call for call in keys.calls) == 3 * 10
 
 
 @VIRTUAL
@@ -213,7 +212,7 @@ def test_blocking_worker_notices_a_loss_and_keeps_the_job(url, root):
         queue = client.queue(root, ttl=3, retry_delay_s=0)
         key = queue.put("x")
         with queue.take() as first:
-            client.delete(key.replace("/jobs/", "/claims/"))
+            client.delete(f"{root}/claims", recursive=True)
             first.wait_lost()
         with pytest.raises(KeyboardInterrupt), queue.take() as second:
             raise KeyboardInterrupt

@@ -5,7 +5,8 @@ quota keep the same state.
 
 The keys may fill the quota except for a reserve, and the history gets what they leave. The history
 never causes a rejection: it holds deleted values, so deletes could not end that state. Instead the
-leader pushes old events out of it, with ordinary writes.
+leader pushes old events out of it, with ordinary writes. A write that leads to a deletion, such as
+the claim of a queue's worker, may ask to use the reserve.
 """
 
 from typing import Final
@@ -75,9 +76,11 @@ def is_exceeded(store: Store, quota_bytes: int, pending_bytes: int = 0) -> bool:
     return quota_bytes > 0 and store.keys_bytes + pending_bytes >= keys_limit_bytes(quota_bytes)
 
 
-def rejection(store: Store, quota_bytes: int, pending_bytes: int, growth: int) -> StoreError | None:
+def rejection(
+    store: Store, quota_bytes: int, pending_bytes: int, growth: int, uses_reserve: bool
+) -> StoreError | None:
     """Return the error for a write that adds `growth` bytes to the keys; None if it may."""
-    if is_exceeded(store, quota_bytes, pending_bytes):
+    if not uses_reserve and is_exceeded(store, quota_bytes, pending_bytes):
         cause = EXCEEDED
     elif store.keys_bytes + pending_bytes + growth > quota_bytes:
         cause = TOO_LARGE
