@@ -12,6 +12,7 @@
     +-- OutcomeUnknown        a change was sent, and no response reported its outcome
     +-- ReadFailed            a read got no response in time; it has no effect
     |   +-- MappingTimeout      a mapping could not be loaded in time
+    +-- InvalidValue          a name of a mapping has only a value that does not decode
     +-- LockLost, LeaseLost   a lock, leadership or key is lost
     +-- LockTimeout           a lock, or an election, was not won in time
 
@@ -131,6 +132,10 @@ class ReadFailed(ClientError):
 
 class MappingTimeout(ReadFailed, TimeoutError):
     """A mapping could not be loaded or refreshed in time."""
+
+
+class InvalidValue(ClientError, ValueError):
+    """A name's stored value does not decode, and the mapping has no earlier valid value."""
 
 
 class LockLost(ClientError):

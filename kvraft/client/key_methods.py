@@ -4,6 +4,7 @@ import asyncio
 from abc import abstractmethod
 from collections.abc import Sequence
 from functools import cached_property
+from os import PathLike
 from typing import Any
 
 from kvraft.client import requests
@@ -288,7 +289,12 @@ class KeyMethods(KeyOperations):
         return self._track(Lease(self, ttl, clock=clock))
 
     def mapping[V = Any](
-        self, directory: str, *, codec: Codec[V] = JSON, timeout_s: float | None = None
+        self,
+        directory: str,
+        *,
+        codec: Codec[V] = JSON,
+        timeout_s: float | None = None,
+        cache_file: str | PathLike[str] | None = None,
     ) -> SharedMapping[V]:
         """Return a `SharedMapping`, a dictionary that all clients share.
 
@@ -298,11 +304,13 @@ class KeyMethods(KeyOperations):
             timeout_s: Loading raises MappingTimeout after this time; by default, the client's
                 timeout. `math.inf` waits for the cluster indefinitely. By default, a node without
                 a quorum raises ReadFailed after one read.
+            cache_file: A file that keeps the last valid values. The mapping opens from it instead
+                of raising MappingTimeout or ReadFailed. Not available on Windows.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        shared = SharedMapping(self, directory, limit_s, codec)
-        shared._may_queue = timeout_s is None
-        return shared
+        return SharedMapping(
+            self, directory, limit_s, codec, may_queue=timeout_s is None, cache_file=cache_file
+        )
 
     def queue[V = Any](
         self,

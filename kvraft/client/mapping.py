@@ -3,6 +3,9 @@
 Reads come from the copy, which a watch keeps current. A write waits until the copy shows it. If
 that takes long, the watched member is probably stuck: the copy is reloaded, and the watch moves to
 the member that responded.
+
+Only closing the mapping, or its client or node, ends the watch. After any other error, reads return
+the last known values while a new watch is tried.
 """
 
 import asyncio
@@ -15,18 +18,20 @@ from weakref import WeakSet
 
 from kvraft.client.errors import (
     EtcdError,
+    InvalidValue,
     KeyExists,
     KeyNotFound,
     MappingTimeout,
     ReadFailed,
     fork_error_text,
 )
-from kvraft.client.model import Result, Resync, WatchEvent
+from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.refresher import RETRY_PAUSE_S
 from kvraft.client.tree import Tree
 from kvraft.client.value_codec import JSON, Codec, describe_exception
-from kvraft.client.watcher import limit_initial_read, resync_on_reconnect
+from kvraft.client.watcher import WATCH_PAUSE_MAX_S, limit_initial_read, resync_on_reconnect
+lazy from kvraft.client.mapping_file import MappingFile
 
 # A write waits this long for the watch to bring it into the local copy. After that, the watched
 # member is probably stuck, and the copy is reloaded.
@@ -45,7 +50,7 @@ class _LiveValues(ValuesView[Any]):
 
     def __iter__(self) -> Iterator[Any]:
         for name in self._mapping:
-            with contextlib.suppress(KeyError):
+            with contextlib.suppress(KeyError, InvalidValue):
                 yield self._mapping[name]
 
     def __contains__(self, value: object) -> bool:
@@ -84,7 +89,8 @@ class SharedMapping[V = Any](Mapping[str, V]):
 
     Each read decodes a new object: to change a value, `set` it. While no server responds, reads
     return the last known values. A value that does not decode is logged, and listed in `invalid`.
-    Its name keeps the last valid value, or is omitted if this mapping has seen none.
+    Its name keeps the last valid value. If there is none, iteration omits the name, and reading it
+    raises InvalidValue, even with a default.
     """
 
     def __init__(
@@ -93,15 +99,19 @@ class SharedMapping[V = Any](Mapping[str, V]):
         directory: str,
         timeout_s: float | None = None,
         codec: Codec[V] = JSON,
+        *,
+        may_queue: bool = False,
+        cache_file: str | os.PathLike[str] | None = None,
     ) -> None:
         self._operations = operations
         self._codec = codec
         # If `_may_queue` is true, a load may exceed its timeout while its watch reports no error,
         # because the load may just be queued behind the client's other calls.
-        self._may_queue = False
+        self._may_queue = may_queue
         self._timeout_s = timeout_s
         self._tree = Tree(directory)
         self._prefix = f"{self._tree.root.rstrip('/')}/"
+        self._file = None if cache_file is None else MappingFile(cache_file, self._tree.root)
         # Other threads read `_texts`, so it is updated key by key and never cleared.
         self._texts: dict[str, str] = {}
         # The text and the error of each stored value that does not decode.
@@ -110,6 +120,11 @@ class SharedMapping[V = Any](Mapping[str, V]):
         self._updated = asyncio.Event()  # see `_wake`
         self._reload_lock = asyncio.Lock()
         self._watch_task: asyncio.Task[None] | None = None
+        self._watch: Watching | None = None
+        # The error that has interrupted the watch, until the store's state has been read again.
+        self._interruption = ""
+        self._logged_error: type[Exception] | None = None
+        self._is_from_file = False
         # `_pid` is the process that keeps the copy current. It is used to detect a fork.
         self._pid = 0
 
@@ -117,13 +132,18 @@ class SharedMapping[V = Any](Mapping[str, V]):
         return self._describe(type(self).__name__)
 
     async def __aenter__(self) -> Self:
-        self._follow_from(*await self._load())
+        if self._file is None:
+            self._follow_from(*await self._load())
+        else:
+            await self._open_with(self._file)
         return self
 
     async def __aexit__(self, *error: object) -> None:
         if self._watch_task is not None and not fork_error_text(self._pid):
             self._watch_task.cancel()
             await asyncio.wait({self._watch_task})
+            if self._file is not None:
+                await self._file.flush()
 
     async def refresh(self) -> None:
         """Reload the copy, so that it shows all earlier writes of any client.
@@ -146,6 +166,18 @@ class SharedMapping[V = Any](Mapping[str, V]):
         """Maps each name whose stored value does not decode to the error."""
         self._current_texts()
         return {name: error for name, (_, error) in self._invalid.copy().items()}
+
+    @property
+    def stale(self) -> str:
+        """Why the values may be outdated; empty while the mapping follows the store.
+
+        The cause is an outage or a rejected password. A hung member is noticed within 20 s.
+        """
+        self._current_texts()
+        why: str = getattr(self._watch, "problem", "") or self._interruption
+        if self._file is not None and self._is_from_file:
+            return f"the values are from {self._file.path}: {why}"
+        return why
 
     def changes(self) -> AsyncIterator[frozenset[str]]:
         """Iterate over the names that are set, changed or deleted after this call.
@@ -172,7 +204,8 @@ class SharedMapping[V = Any](Mapping[str, V]):
     async def setdefault(self, name: str, default: V | None = None) -> V:
         """Return the value, first writing `default` if there is none; atomic across clients.
 
-        An invalid value stays in the store; the result is then the last valid one, or `default`.
+        An invalid value stays in the store; the result is then the last valid one. If there is
+        none, it raises InvalidValue.
         """
         key, text = self._key(name), self._codec._to_text(cast("V", default))
         while True:
@@ -183,7 +216,7 @@ class SharedMapping[V = Any](Mapping[str, V]):
                     result = await self._show(self._operations.get(key, quorum=True))
                 except KeyNotFound:
                     continue  # another client has deleted it
-            return self._decode_or(result.value, self._texts.get(name, text))
+            return self._decode_or(name, result.value or "", self._texts.get(name))
 
     async def delete(self, name: str) -> None:
         """Delete a value, as `Client.delete` does. Raises KeyError if there is none."""
@@ -192,9 +225,9 @@ class SharedMapping[V = Any](Mapping[str, V]):
     async def _pop(self, name: str) -> V:
         """Return the value that the store has deleted, which may be newer than the copy."""
         # A name that the copy lacks needs no request.
-        known = self._current_texts()[name]
+        known = self._valid_text(name)
         deleted = (await self._delete(name)).prev_node
-        return self._decode_or(deleted.value if deleted else None, known)
+        return self._decode_or(name, (deleted and deleted.value) or "", known)
 
     async def _delete(self, name: str) -> Result:
         try:
@@ -203,10 +236,12 @@ class SharedMapping[V = Any](Mapping[str, V]):
             raise KeyError(name) from None
 
     def __getitem__(self, name: str) -> V:
-        return self._codec.decode(self._current_texts()[name])
+        return self._codec.decode(self._valid_text(name))
 
     def __contains__(self, name: object) -> bool:
-        return name in self._current_texts()
+        # An invalid name counts, or a caller that tests first would use its own default.
+        texts = self._current_texts()
+        return name in self._invalid or name in texts
 
     def __iter__(self) -> Iterator[str]:
         return iter(list(self._current_texts()))
@@ -230,10 +265,31 @@ class SharedMapping[V = Any](Mapping[str, V]):
             )
         return self._prefix + name
 
-    def _decode_or(self, text: str | None, last_valid: str) -> V:
-        with contextlib.suppress(Exception):
-            return self._codec.decode(text or "")
+    def _valid_text(self, name: str) -> str:
+        """Return the last valid text of a name. Raises KeyError or InvalidValue."""
+        texts = self._current_texts()
+        # For other threads: a corrected name enters `_texts` before it leaves `_invalid`.
+        invalid = self._invalid.get(name)
+        if invalid is not None and name not in texts:
+            raise InvalidValue(f"cannot decode {self._prefix}{name}: {invalid[1]}")
+        return texts[name]
+
+    def _decode_or(self, name: str, text: str, last_valid: str | None) -> V:
+        try:
+            return self._codec.decode(text)
+        except Exception as error:
+            if last_valid is None:
+                why = describe_exception(error)
+                raise InvalidValue(f"cannot decode {self._prefix}{name}: {why}") from error
         return self._codec.decode(last_valid)
+
+    def _decode_error(self, text: str) -> str:
+        """Return why a text does not decode; empty if it does."""
+        try:
+            self._codec.decode(text)
+        except Exception as error:
+            return describe_exception(error)
+        return ""
 
     def _describe(self, kind: str) -> str:
         try:
@@ -255,9 +311,41 @@ class SharedMapping[V = Any](Mapping[str, V]):
             raise RuntimeError(text) from cause
         return self._texts
 
+    async def _open_with(self, file: MappingFile) -> None:
+        """Open from the store, or from the file if the store does not respond."""
+        saved = await file.load()
+        try:
+            state, changes = await self._load()
+        except ReadFailed as error:
+            if saved is None:
+                raise
+            log.warning("opening the mapping %s from %s: %s", self._tree.root, file.path, error)
+            self._apply_saved(saved)
+            self._is_from_file, self._interruption = True, str(error)
+            self._start_following(self._new_watch())
+            return
+        # The file has the last valid value of a name that is now invalid in the store.
+        texts = (saved or {}).items()
+        self._apply_saved({name: text for name, text in texts if not self._decode_error(text)})
+        self._follow_from(state, changes)
+        try:
+            await file.flush()
+        except BaseException:
+            # `__aexit__` is not called if `__aenter__` raises.
+            await self.__aexit__()
+            raise
+
+    def _apply_saved(self, texts: dict[str, str]) -> None:
+        """Fill the copy as if the store had these texts at index 0."""
+        nodes = tuple(KeyNode(self._prefix + name, text) for name, text in texts.items())
+        self._apply_change(Resync(KeyNode(self._tree.root, dir=True, nodes=nodes), 0, "file"))
+
+    def _new_watch(self) -> Watching:
+        return self._operations.watch(self._tree.root, recursive=True, initial=True)
+
     async def _load(self) -> tuple[WatchEvent | Resync, Watching]:
         """Return the current state, from a linearizable read, and a watch that starts after it."""
-        changes = self._operations.watch(self._tree.root, recursive=True, initial=True)
+        changes = self._new_watch()
         try:
             return await self._first_change(limit_initial_read(changes)), changes
         except BaseException as error:
@@ -291,7 +379,11 @@ class SharedMapping[V = Any](Mapping[str, V]):
                 deadline_s = loop.time() + QUEUED_CHECK_S
 
     def _follow_from(self, state: WatchEvent | Resync, changes: Watching) -> None:
-        self._apply_change(state)
+        self._receive(state)
+        self._start_following(changes)
+
+    def _start_following(self, changes: Watching) -> None:
+        self._watch = changes
         self._pid = os.getpid()
         previous = self._watch_task
         self._watch_task = asyncio.create_task(self._follow(changes), name=f"copy {self._prefix}")
@@ -300,15 +392,42 @@ class SharedMapping[V = Any](Mapping[str, V]):
             previous.cancel()
 
     async def _follow(self, changes: Watching) -> None:
-        async with resync_on_reconnect(changes):
-            async for change in changes:
-                self._apply_change(change)
+        pause_s = 0.0
+        while True:
+            try:
+                async with resync_on_reconnect(changes):
+                    if pause_s:
+                        await asyncio.sleep(pause_s)
+                    async for change in changes:
+                        self._receive(change)
+                return
+            except (EtcdError, ReadFailed) as error:
+                if type(error) is not self._logged_error:
+                    log.error(
+                        "cannot update the mapping %s; will retry: %s", self._tree.root, error
+                    )
+                    self._logged_error = type(error)
+                self._interruption = str(error)
+            # The pause grows, because each wrong password costs the server a slow hash.
+            pause_s = min(2 * pause_s or RETRY_PAUSE_S, WATCH_PAUSE_MAX_S)
+            changes = self._watch = self._new_watch()
+
+    def _receive(self, change: WatchEvent | Resync) -> None:
+        """Apply a change that comes from the store."""
+        self._apply_change(change)
+        if self._interruption:
+            # A warning, too: a reader who saw the interruption needs this line.
+            log.warning("the mapping %s is current again", self._tree.root)
+            self._is_from_file, self._interruption, self._logged_error = False, "", None
+        if self._file is not None:
+            # A name without a valid value keeps its invalid text, so that reading it still raises.
+            self._file.save({name: text for name, (text, _) in self._invalid.items()} | self._texts)
 
     def _on_watch_end(self, task: asyncio.Task[None]) -> None:
         self._wake()
         # The next read reports the watch's error, such as a stopped node. asyncio need not log it.
-        if not task.cancelled() and isinstance(error := task.exception(), EtcdError):
-            log.error("the mapping %s has ended: %s", self._tree.root, error)
+        if not task.cancelled():
+            task.exception()
 
     def _wake(self) -> None:
         """End the waits that have begun; each checks its own condition."""
@@ -323,21 +442,18 @@ class SharedMapping[V = Any](Mapping[str, V]):
                 self._store(name, None)
             elif "/" not in name and self._validate(name, text := node.value or ""):
                 self._store(name, text)
+                self._invalid.pop(name, None)
         self._wake()
 
     def _validate(self, name: str, text: str) -> bool:
         """Return whether a stored text decodes; if not, log it once."""
         if name in self._invalid and self._invalid[name][0] == text:
             return False
-        try:
-            self._codec.decode(text)
-        except Exception as error:
-            self._invalid[name] = text, (why := describe_exception(error))
-            result = "keeping its last valid value" if name in self._texts else "omitting it"
+        if why := self._decode_error(text):
+            self._invalid[name] = text, why
+            result = "keeping its last valid value" if name in self._texts else "so reads will fail"
             log.warning("cannot decode %s%s, %s: %s", self._prefix, name, result, why)
-            return False
-        self._invalid.pop(name, None)
-        return True
+        return not why
 
     def _store(self, name: str, text: str | None) -> None:
         for listener in self._listeners:

@@ -262,6 +262,11 @@ class SyncMapping[V = Any](MutableMapping[str, V]):
         """Maps each name whose stored value does not decode to the error."""
         return self._mapping.invalid
 
+    @property
+    def stale(self) -> str:
+        """Why the values may be outdated; empty if they are current. See `SharedMapping.stale`."""
+        return self._mapping.stale
+
     def changes(self) -> Iteration[frozenset[str]]:
         """Iterate over the names that change; see `SharedMapping.changes`.
 

@@ -67,6 +67,14 @@ class NodeWatch:
         """Every change up to this index has been yielded; 0 before the watch has begun."""
         return self._seen_index
 
+    @property
+    def problem(self) -> str:
+        """Why changes cannot arrive now; empty if they can. See `Watch.problem`."""
+        try:
+            return "" if self._node.running_member.member.leader() else "the node has no leader"
+        except NodeStopped as error:
+            return str(error)
+
     def __aiter__(self) -> Self:
         return self
 

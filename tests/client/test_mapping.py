@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import ChainMap
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any
@@ -9,7 +10,13 @@ from typing import Any
 import pytest
 
 from kvraft.client.client import Client
-from kvraft.client.errors import DidNotHappen, MappingTimeout
+from kvraft.client.errors import (
+    DidNotHappen,
+    InvalidValue,
+    MappingTimeout,
+    ReadFailed,
+    Unauthorized,
+)
 from kvraft.client.loopthread import Portal
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.sync import SyncClient
@@ -143,11 +150,74 @@ async def test_invalid_value_is_logged_once_and_keeps_the_last_valid_one(caplog)
         assert list(settings.invalid) == ["never", "a"]
         assert "JSONDecodeError" in settings.invalid["a"]
         assert caplog.text.count("cannot decode") == 2
-        assert (await settings.setdefault("a", 2), await settings.setdefault("never", 2)) == (1, 2)
+        assert await settings.setdefault("a", 2) == 1
+        with pytest.raises(InvalidValue, match="/s/never: json"):
+            await settings.setdefault("never", 2)
         assert (await keys.get("/s/never")).value == "True"
         await settings.set("a", 3)
         await settings.delete("never")
         assert (dict(settings), settings.invalid) == ({"a": 3}, {})
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda settings: settings["limit"],
+        lambda settings: settings.get("limit", 1),
+        lambda settings: ChainMap(settings, {"limit": 1})["limit"],
+        lambda settings: ChainMap(settings).get("limit", 1),
+    ],
+)
+@VIRTUAL
+async def test_name_without_a_valid_value_never_yields_a_default(read) -> None:
+    keys = FakeKeys()
+    await keys.set("/s/limit", "ten")
+    await keys.set("/s/other", "2")
+    async with keys.mapping("/s", codec=Codec(int, str)) as settings:
+        with pytest.raises(InvalidValue, match=r"/s/limit: ValueError.*'ten'"):
+            read(settings)
+        assert (dict(settings), list(settings.values()), len(settings)) == ({"other": 2}, [2], 1)
+        assert settings.get("missing", 3) == 3
+        await settings.set("limit", 10)
+        assert read(settings) == 10
+
+
+class InterruptedKeys(FakeKeys):
+    """A store whose watches raise `error` instead of their next item, while it is set."""
+
+    error: Exception | None = None
+    watches = 0
+
+    def watch(self, key: str, **options: Any) -> FakeWatch:
+        self.watches += 1
+        return InterruptedWatch(self, key, True, None, True)
+
+
+class InterruptedWatch(FakeWatch):
+    async def __anext__(self) -> Any:
+        item = await super().__anext__()
+        if self._keys.error:
+            raise self._keys.error
+        return item
+
+
+@pytest.mark.parametrize("error", [Unauthorized(110, "denied"), ReadFailed("denied")])
+@VIRTUAL
+async def test_mapping_recovers_from_an_error_of_its_watch(error, caplog) -> None:
+    keys = InterruptedKeys()
+    async with keys.mapping("/s") as settings:
+        await settings.set("a", 1)
+        waiting = asyncio.create_task(anext(settings.changes()))
+        keys.error = error
+        await keys.set("/s/a", "2")
+        await asyncio.sleep(100)
+        assert (settings["a"], settings.stale) == (1, str(error))
+        assert keys.watches < 30
+        assert caplog.text.count("denied") == 1
+        keys.error = None
+        assert await waiting == {"a"}
+        assert (settings["a"], settings.stale) == (2, "")
+    assert len(asyncio.all_tasks()) == 1
 
 
 @VIRTUAL
@@ -316,7 +386,8 @@ def test_pop_returns_what_it_deletes_although_the_copy_is_stale(monkeypatch) -> 
         settings.refresh()
         keys.down = True
         assert settings.pop("missing", 0) == settings.pop(key="in/valid", default=0) == 0
-        assert settings.pop("by-hand", 0) == 0
+        with pytest.raises(InvalidValue):
+            settings.pop("by-hand", 0)
 
 
 @VIRTUAL

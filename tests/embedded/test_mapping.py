@@ -32,6 +32,20 @@ async def test_mapping_waits_for_a_quorum_as_long_as_its_timeout(monkeypatch):
             assert settings["a"] == 1
 
 
+async def test_mapping_is_stale_while_its_node_has_no_leader(monkeypatch):
+    monkeypatch.setattr(running_member, "SystemClock", LoopClock)
+    async with kvraft.Cluster(3, sockets=False, tick_ms=200) as cluster:
+        for node in cluster.nodes:
+            async with node.mapping("/s") as settings:
+                assert settings.stale == ""
+                cluster.links.isolate(node)
+                await asyncio.sleep(30)
+                assert settings.stale == "the node has no leader"
+                cluster.links.heal()
+                await asyncio.sleep(30)
+                assert settings.stale == ""
+
+
 async def test_open_mapping_of_a_stopped_node_logs_nothing(caplog):
     async with kvraft.Node() as node:
         await node.mapping("/unused").__aenter__()
