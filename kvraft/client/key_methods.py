@@ -344,8 +344,7 @@ class KeyMethods(KeyOperations):
 
         Args:
             name: The name of the task, as in `kvraftctl lock --once-per`.
-            period_s: The whole seconds from this call until another one can return True. Without
-                `wait`, a call may be early by a tenth of the period, and at most by a second.
+            period_s: The whole seconds from this call until another one can return True.
             wait: Wait for this caller's turn, also through outages, instead of returning False.
             directory: The directory that contains the locks.
 

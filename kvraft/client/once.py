@@ -14,9 +14,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import time
-from datetime import datetime
-from typing import Final
 
 from kvraft.client.errors import (
     ClientError,
@@ -37,10 +34,6 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RETRY_PAUSE_S, check_ttl
 from kvraft.client.tree import parent_of
 from kvraft.client.watcher import resync_on_reconnect
-
-# A scheduler with the same period calls just before the key expires, because the key was written
-# after the previous tick. So such a call may be early by this share of the period, up to a second.
-EARLY_SHARE: Final = 0.1
 
 log = logging.getLogger(__name__)
 
@@ -63,14 +56,14 @@ class Period:
 
     async def start(self) -> bool:
         """Start the period, unless another caller's is running. Another call restarts ours."""
-        return await self._start(early_s=self._period_s * EARLY_SHARE) is None
+        return await self._start() is None
 
     async def start_when_due(self) -> None:
         """Wait until this caller has started a period, also through outages."""
         has_warned = False
         while True:
             try:
-                if (running := await self._start(early_s=0)) is None:
+                if (running := await self._start()) is None:
                     return
                 has_warned = False
                 await self._wait_for_end(running)
@@ -88,12 +81,12 @@ class Period:
             await self._operations.compare_and_delete(self._key, prev_value=self._mark)
             await remove_empty_directories(self._operations, parent_of(self._key), self._parent)
 
-    async def _start(self, early_s: float) -> str | None:
+    async def _start(self) -> str | None:
         """Start the period and return None, or return the key of another caller's period."""
         while True:
             try:
                 with naming_grant(self._operations, self._directory):
-                    return await self._try_to_start(early_s)
+                    return await self._try_to_start()
             except CompareFailed, KeyExists, KeyNotFound:
                 # The key has changed since it was read.
                 continue
@@ -101,13 +94,13 @@ class Period:
                 # If the mark was written, the next attempt finds it.
                 await asyncio.sleep(RETRY_PAUSE_S)
 
-    async def _try_to_start(self, early_s: float) -> str | None:
+    async def _try_to_start(self) -> str | None:
         try:
             self._key = await self._choose_key()
-            is_written = await self._write_mark(early_s)
+            is_written = await self._write_mark()
         except Unauthorized:
             self._key = self._inner_key
-            is_written = await self._write_mark(early_s)
+            is_written = await self._write_mark()
         if not is_written:
             return self._key
         other_key = self._inner_key if self._key == self._outer_key else self._outer_key
@@ -115,7 +108,7 @@ class Period:
             other = await self._read(other_key)
         except Unauthorized:
             return None
-        if not self._is_running(other, early_s):
+        if not self._is_running(other):
             return None
         await self._operations.compare_and_delete(self._key, prev_value=self._mark)
         return other_key
@@ -128,10 +121,10 @@ class Period:
         keys = [node.key for node in directory.nodes]
         return self._inner_key if not keys or self._inner_key in keys else self._outer_key
 
-    async def _write_mark(self, early_s: float) -> bool:
+    async def _write_mark(self) -> bool:
         """Write our mark, unless the key holds another caller's running period."""
         node = await self._read(self._key)
-        if self._is_running(node, early_s):
+        if self._is_running(node):
             return False
         if node is None:
             await self._operations.create(self._key, self._mark, ttl=self._period_s)
@@ -141,11 +134,9 @@ class Period:
             )
         return True
 
-    def _is_running(self, node: KeyNode | None, early_s: float) -> bool:
-        """Whether the node is the mark of another caller, and its period is not about to end."""
-        if node is None or node.dir or node.value == self._mark:
-            return False
-        return not _expires_within(node, early_s)
+    def _is_running(self, node: KeyNode | None) -> bool:
+        """Whether the node is the mark of another caller."""
+        return node is not None and not node.dir and node.value != self._mark
 
     async def _read(self, key: str) -> KeyNode | None:
         try:
@@ -158,17 +149,3 @@ class Period:
             async for change in changes:
                 if change.node is None or change.node.value is None:
                     return
-
-
-def _expires_within(node: KeyNode, seconds: float) -> bool:
-    """Whether a key is overdue, or expires within this time and within one second."""
-    if node.ttl is None or node.ttl <= 0:
-        return node.expiration is not None
-    if node.ttl > 1:
-        return False
-    if seconds >= 1:
-        return True
-    # The server rounds a TTL up, so only the local clock can divide the last second.
-    return node.expiration is not None and (
-        abs(datetime.fromisoformat(node.expiration).timestamp() - time.time()) < seconds
-    )

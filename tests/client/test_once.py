@@ -2,12 +2,9 @@
 
 import asyncio
 from itertools import pairwise
-from types import SimpleNamespace
 
 import pytest
 
-from kvraft.client import once
-from kvraft.client.model import KeyNode
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft.testing.virtual import now
 
@@ -48,32 +45,6 @@ async def test_waiters_share_one_schedule_through_an_outage_without_polling():
         100,
     ]
     assert all(task.cancel() for task in tasks)
-
-
-async def test_a_scheduler_with_the_same_period_wins_each_tick_once():
-    keys, start_s = FakeKeys(), now()
-    for tick in range(50):
-        await asyncio.sleep(start_s + 60 * tick - now())
-        won = await asyncio.gather(*(keys.once_per("report", 60) for _ in range(3)))
-        assert sorted(won) == [False, False, True]
-
-
-@pytest.mark.parametrize(("period_s", "after_s"), [(1, 0.5), (2, 1.5), (60, 58.5), (3600, 3598.5)])
-async def test_a_call_before_the_end_of_the_period_loses(period_s, after_s):
-    keys = FakeKeys()
-    assert await keys.once_per("report", period_s)
-    await asyncio.sleep(after_s)
-    assert not await keys.once_per("report", period_s)
-
-
-@pytest.mark.parametrize(
-    ("ttl", "left_s", "expected"),
-    [(None, -0.3, True), (1, 0.1, True), (1, 0.5, False), (1, -60, False), (2, 0.1, False)],
-)
-async def test_the_local_clock_only_divides_the_last_second(monkeypatch, ttl, left_s, expected):
-    monkeypatch.setattr(once, "time", SimpleNamespace(time=lambda: 100 - left_s))
-    node = KeyNode("/a", "mark", ttl=ttl, expiration="1970-01-01T00:01:40.000000001Z")
-    assert once._expires_within(node, 0.2) is expected
 
 
 async def test_a_waiter_waits_for_the_whole_period_of_the_inner_key():

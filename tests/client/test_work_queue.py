@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
+import itertools
 import threading
+import time
 
 import pytest
 
 import kvraft
-from kvraft.client.job_record import WORKER_LOST, JobRecord
-from kvraft.client.work_queue import MAX_JOB_BYTES, NOT_A_JOB
+from kvraft.client.job_record import MAX_JOB_BYTES, WORKER_LOST, JobRecord
+from kvraft.client.work_queue import ERROR_NOT_STORED, NOT_A_JOB
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft.testing.virtual import now
 from tests.support.loops import until
@@ -169,21 +171,17 @@ async def test_undecodable_jobs_fail_and_foreign_keys_are_left_alone():
 @VIRTUAL
 async def test_invalid_arguments_and_values_write_nothing():
     keys = FakeKeys()
-    for name, options in (("/", {}), ("q", {"attempts": 0}), ("q", {"retry_delay_s": 0.5})):
+    delays = [("q", {"retry_delay_s": each}) for each in (0.5, [], [1, -1], "10", None)]
+    for name, options in (("/", {}), ("q", {"attempts": 0}), *delays):
         with pytest.raises(ValueError, match="must"):
             keys.queue(name, **options)
     with pytest.raises(ValueError, match="at most 1048576 bytes"):
         await keys.queue("q").put("x" * MAX_JOB_BYTES)
+    with pytest.raises(ValueError, match="delay_s must be a whole number"):
+        await keys.queue("q").put("x", delay_s=-1)
     with pytest.raises(TypeError, match="JSON"):
         await keys.queue("q").put({1})
     assert not keys.calls
-
-
-def test_stored_format_1_is_read():
-    fields = '"value": "7", "attempts": 2, "failed": true, "error": "e", "worker": "w"'
-    assert JobRecord.parse(f'{{"kvraft_job": 1, {fields}}}') == JobRecord("7", 2, True, "e", "w")
-    for other in (f'{{"kvraft_job": 2, {fields}}}', '{"kvraft_job": 1}', "[" * 10**5, "", None):
-        assert JobRecord.parse(other) is None
 
 
 def test_blocking_workers_of_several_clients_finish_each_job_once(url, root):
@@ -273,3 +271,178 @@ def test_queue_at_a_file_is_rejected(url, root):
         client.set(root, "a file")
         with pytest.raises(kvraft.NotADirectory), client.queue(root).take():
             pass
+
+
+@VIRTUAL
+async def test_delayed_job_waits_and_then_has_its_old_place():
+    queue, began_s = FakeKeys().queue("q"), now()
+    await queue.put("late", delay_s=60)
+    await queue.put("now")
+    assert await drain(queue) == ["now"]
+    async with queue.take() as job:
+        pass
+    assert (job.value, job.attempt) == ("late", 1)
+    assert 60 <= now() - began_s < 61
+    await queue.put("first", delay_s=5)
+    await queue.put("second")
+    await asyncio.sleep(6)
+    assert await drain(queue) == ["first", "second"]
+
+
+@VIRTUAL
+@pytest.mark.parametrize(("request_number", "fault"), [(0, Fault.LOST), (1, Fault.REFUSED)])
+async def test_delayed_put_that_fails_leaves_nothing(request_number, fault):
+    keys = FakeKeys({request_number: fault})
+    with pytest.raises(kvraft.DidNotHappen):
+        await keys.queue("q").put("x", delay_s=10**6)
+    assert not keys.keys()
+
+
+@VIRTUAL
+@pytest.mark.parametrize(
+    ("options", "pauses"),
+    [
+        ({"retry_delay_s": [1, 60]}, [1, 60, 60, 60]),
+        ({"retry_delay_s": (0, 2, 3, 4, 5, 6)}, [0, 2, 3, 4, 5, 6]),
+        ({"retry_delay_s": (7, 8, 9), "attempts": 2}, [7]),
+    ],
+)
+async def test_each_retry_has_its_delay(options, pauses):
+    queue, times = FakeKeys().queue("q", **options), []
+    await queue.put("x")
+    while not await queue.failed():
+        async with queue.take():
+            times.append(now())
+            raise ValueError
+    assert [int(after - before) for before, after in itertools.pairwise(times)] == pauses
+
+
+@VIRTUAL
+async def test_stats_count_each_state(monkeypatch):
+    keys = FakeKeys()
+    queue = keys.queue("q", attempts=2)
+    assert await queue.stats() == kvraft.QueueStats(0, 0, 0, 0, None)
+    monkeypatch.setattr(time, "time", lambda: 1000 + now())
+    for failing in (keys.queue("q", attempts=1), queue):
+        await queue.put("fails")
+        async with failing.take():
+            raise ValueError
+    await queue.put("delayed", delay_s=100)
+    await keys.queue("q/jobs/nested").put("of another queue")
+    for value in ("running", "waiting", "waiting"):
+        await queue.put(value)
+    async with queue.take():
+        await asyncio.sleep(5)
+        stats = await queue.stats()
+    assert stats == kvraft.QueueStats(2, 1, 2, 1, pytest.approx(5, abs=0.5))
+    assert len(await queue.failed()) == 1
+
+
+@VIRTUAL
+async def test_failed_job_has_its_time_and_cause_and_only_it_can_be_discarded():
+    async def send():
+        raise ConnectionError("no mail server")
+
+    keys, began = FakeKeys(), time.time()
+    queue = keys.queue("q", attempts=1)
+    key, waiting = await queue.put("x"), await queue.put("y")
+    async with queue.take(), asyncio.TaskGroup() as group:
+        group.create_task(send())
+    (failed,) = await queue.failed()
+    assert "ConnectionError: no mail server" in failed.error
+    assert "in send" in failed.traceback
+    assert abs(failed.failed_at.timestamp() - began) < 60
+    await keys.set("/other", "x")
+    await queue.discard(key)
+    for other in (key, waiting, "/other", "/q/jobs", ""):
+        with pytest.raises(KeyError):
+            await queue.discard(other)
+    assert (keys.keys("/q/jobs"), keys.keys("/")[0]) == ([waiting], "/other")
+
+
+@VIRTUAL
+async def test_polling_worker_gets_jobs_from_a_slow_store():
+    keys = FakeKeys()
+    queue = keys.queue("q")
+    await queue.put("x")
+    keys.faults = dict.fromkeys(range(100), Fault.SLOW)
+    async with queue.take(timeout_s=0.2) as job:
+        pass
+    assert (job.attempt, keys.keys("/q/jobs")) == (1, [])
+
+
+@VIRTUAL
+async def test_polling_worker_times_out_during_an_outage_and_warns_once(caplog):
+    keys = FakeKeys()
+    queue = keys.queue("q")
+    for number in range(2):
+        await queue.put(number)
+    async with queue.take():
+        pass
+    keys.down = True
+    for _ in range(5):
+        began_s = now()
+        with pytest.raises(TimeoutError, match="last error: no server"):
+            async with queue.take(timeout_s=1):
+                pytest.fail("no store")
+        assert now() - began_s < 5
+    assert caplog.text.count("cannot acquire") == 1
+
+
+@VIRTUAL
+@pytest.mark.parametrize("after_ms", range(5, 70, 10))
+async def test_cancellation_during_a_claim_costs_no_attempt(after_ms):
+    queue = FakeKeys().queue("q", attempts=1)
+    await queue.put("x")
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(after_ms / 1000) as timeout, queue.take():
+            timeout.reschedule(None)
+            return
+    async with queue.take(timeout_s=1) as job:
+        pass
+    assert (job.value, job.attempt) == ("x", 1)
+
+
+@VIRTUAL
+async def test_claim_that_was_deleted_serves_no_further_job():
+    keys = FakeKeys()
+    queue = keys.queue("q")
+    await queue.put("x")
+    async with queue.take():
+        await keys.set("/q/note", "keeps the copy in use")
+    await keys.delete("/q/claims", recursive=True)
+    await queue.put("y")
+    async with queue.take():
+        stats = await queue.stats()
+    assert (stats.running, stats.waiting) == (1, 0)
+
+
+@VIRTUAL
+async def test_jobs_of_format_1_keep_their_state():
+    keys = FakeKeys()
+    for name, attempts, error in (("a", 1, WORKER_LOST), ("b", 1, "OSError"), ("c", 0, "")):
+        await keys.set(f"/q/jobs/{name}", JobRecord(f'"{name}"', attempts, error=error).text())
+        if attempts:
+            await keys.set(f"/q/claims/{name}", "a worker", ttl=30)
+    assert await keys.queue("q").stats() == kvraft.QueueStats(1, 1, 1, 0, None)
+    assert await drain(keys.queue("q")) == ["c"]
+    await asyncio.sleep(31)
+    assert await drain(keys.queue("q")) == ["a", "b"]
+
+
+def test_workers_drain_a_full_quota_while_producers_stay_stopped(kvraft_cluster):
+    client = kvraft_cluster(1, quota_backend_bytes=40_000).client()
+    queue, count = client.queue("q", attempts=1), 0
+    with contextlib.suppress(kvraft.QuotaExceeded):
+        while queue.put("x" * 3000):
+            count += 1
+    with queue.take():
+        raise ValueError
+    with pytest.raises(kvraft.QuotaExceeded):
+        queue.put("x")
+    assert [job.error for job in queue.failed()] == [ERROR_NOT_STORED]
+    for _ in range(count - 1):
+        with queue.take():
+            pass
+    queue.put("x")
+    assert queue.stats().waiting == 1

@@ -162,3 +162,15 @@ def test_a_burst_that_begins_far_below_the_quota_stays_within_it(path):
         cluster.put(1, path % number, VALUE * 10)
     cluster.settle()
     assert 3.5 * 10**6 <= store.keys_bytes <= 4 * 10**6
+
+
+def test_write_that_uses_the_reserve_may_fill_the_quota_but_not_exceed_it():
+    cluster = Cluster(3, quota_bytes=QUOTA)
+    cluster.elect(1)
+    cluster.put(1, b"/large", b"x" * LIMIT)
+    cluster.settle()
+    claim = Request(Op.CREATE, b"/claim", VALUE, ttl_seconds=30)
+    assert outcome_of(cluster, claim).kind is ErrorKind.QUOTA_EXCEEDED
+    assert isinstance(outcome_of(cluster, claim._replace(uses_reserve=True)), Event)
+    second = claim._replace(path=b"/second", uses_reserve=True)
+    assert outcome_of(cluster, second).kind is ErrorKind.QUOTA_EXCEEDED
