@@ -333,6 +333,7 @@ EXTRA_COMMANDS: Final = (
     Command("diff", "diff:run", "compare the keys of two clusters"),
     Command("sync", "sync:run", "mirror one cluster's keys to another"),
     Command("lock", "lock:run", "run a command on one machine at a time", verbatim=True),
+    Command("queue", "queue:run", "show a work queue; requeue or discard its failed jobs"),
     Command("top", "top:run", "show the live status of all members"),
     Command("bench", "bench:run", "measure throughput and latency"),
     Command("completion", "completion:run", "print a shell completion script"),
