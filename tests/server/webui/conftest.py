@@ -5,12 +5,14 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from kvraft.client.loopthread import Portal
 from kvraft.testing import Cluster
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
+from tests.server.webui.webdriver import firefox
 from tests.support.relay import Relay
 
 ROOT = {"Authorization": "Basic cm9vdDpwdw=="}  # root:pw
@@ -64,6 +66,26 @@ def page(context, cluster) -> Iterator[object]:
     for tab in context.pages:
         tab.close()
     assert not errors
+
+
+@pytest.fixture(
+    params=["chromium", pytest.param("firefox", marks=[pytest.mark.slow, pytest.mark.linux])]
+)
+def browser(request, context, tmp_path):
+    """A tab in Chromium or Firefox, for the functions of scripts.py."""
+    if request.param == "firefox":
+        if not shutil.which("firefox-esr"):
+            pytest.skip("needs Debian's firefox-esr")
+        with firefox(tmp_path) as tab:
+            yield tab
+        return
+    with context.new_page() as page:
+        yield SimpleNamespace(
+            visit=lambda url: visit(page, url),
+            run=lambda script, *args: page.evaluate(
+                f"(args) => (function () {{ {script} }})(...args)", args
+            ),
+        )
 
 
 @pytest.fixture

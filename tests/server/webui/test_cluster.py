@@ -4,30 +4,13 @@ import pytest
 
 from jepsen_like.cluster.members import call, wait_until
 from kvraft import __version__
-from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.core.replica.replica import Replica
 from kvraft.server.feed.tree import MAX_REPORTED_OBSERVERS, Tree, own_entry
 from kvraft.server.monitoring.metrics import Metrics
 from kvraft.server.runtime.member import Member
 from kvraft.server.webui import cluster as status
-from kvraft.testing import AsyncCluster, Cluster
-
-
-class PatchableCluster(SyncProxy, PortalOwner):
-    """Three members in this process, where `monkeypatch` reaches them."""
-
-    def __init__(self, **options) -> None:
-        super().__init__(Portal(), AsyncCluster(3, ui="read", **options))
-        self._own_portal(self._portal)
-        self._portal.on_close(self._wrapped.close)
-        self._portal.call(self._wrapped.start)
-        self.members = self._wrapped.members
-
-    url = blocking(AsyncCluster.url)
-    wait_leader = blocking(AsyncCluster.wait_leader)
-    kill = blocking(AsyncCluster.kill)
-    pause = blocking(AsyncCluster.pause)
-    resume = blocking(AsyncCluster.resume)
+from kvraft.testing import Cluster
+from tests.server.webui.patchable import PatchableCluster
 
 
 def members(url: str) -> dict[str, dict]:
