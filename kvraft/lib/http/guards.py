@@ -24,7 +24,8 @@ FOREIGN_HOST_TEXT: Final = (
 FOREIGN_ORIGIN_TEXT: Final = b"Requests that change data are not accepted from other origins\n"
 UNSAFE_METHODS: Final = frozenset((b"PUT", b"POST", b"PATCH", b"DELETE"))
 WEB_UI_READ_ONLY_TEXT: Final = (
-    b"The web UI is read-only; start the member with --ui=edit to allow changes\n"
+    b"The web UI is read-only; to allow changes, start the members with --ui=edit, and also the "
+    b"proxy or observer, if any, that serves this URL\n"
 )
 WEB_UI_PATH: Final = b"/ui/"
 """The path of a member's web UI. Its requests come from there, even if it was opened at `/`."""

@@ -45,9 +45,10 @@ def test_clearing_a_filter_restores_the_rows(page):
         expect(page.locator(".filtered td").first).to_have_text(first)
 
 
-def test_alarms_are_on_the_first_screen_of_a_phone(page):
+def test_alarms_and_the_leader_are_on_the_first_screen_of_a_phone(page):
     page.set_viewport_size({"width": 390, "height": 500})
     expect(page.get_by_text("No alarms")).to_be_in_viewport()
+    expect(page.locator(".node.leader")).to_be_in_viewport()
 
 
 @three_members

@@ -5,6 +5,7 @@ import { parseJson } from "./bytes.js";
 import { byId, canEdit, count, h, icon, render, shortened, strong, withCode } from "./dom.js";
 
 const POLL_MS = 400; // so that a crash shows within a second
+const HIDDEN_POLL_MS = 3000; // for the title of a hidden tab; a member keeps reports for 5 s
 const SLOW_MS = 1500; // as long as a member waits for another one
 const TIMEOUT_MS = 8000; // a busy member is not a lost one
 const MAX_LAG = 1000; // entries; under load, a healthy replica is a batch or two behind
@@ -34,19 +35,17 @@ async function readStatus() {
   return { ...parseJson(await response.text()), isStale: response.headers.has("X-Kvraft-Behind") };
 }
 
-/**
- * Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the
- * first response.
- */
+/** Calls `onStatus(status, isConnected)`; the status is null until the first response. */
 export async function pollCluster(onStatus) {
-  let [body, fault] = [null, null];
+  let [body, fault, polledAt] = [null, null, -Infinity];
   const show = () => {
     const status = body && interpret(body, fault);
     if (status) drawStatusBar(status);
     onStatus(status, fault !== "unreachable");
   };
   for (; ; await sleep(POLL_MS)) {
-    if (document.hidden) continue;
+    if (document.hidden && performance.now() - polledAt < HIDDEN_POLL_MS) continue;
+    polledAt = performance.now();
     const timer = setTimeout(() => {
       fault ??= "unresponsive";
       show();
@@ -61,7 +60,7 @@ export async function pollCluster(onStatus) {
 /**
  * Add the `leader`; the member that reports (`self`), which is `local` unless a proxy is in
  * between; the `outage` and the `quotaAlarm`, if any; and each member's `role`, `tone`, `state` and
- * `observers`.
+ * `observers`. Only the Raft state of `self` decides whether there is a leader, and so a quorum.
  */
 function interpret(body, ownFault) {
   const isConnected = !ownFault;
@@ -70,23 +69,35 @@ function interpret(body, ownFault) {
   const local = body.isForwarded ? null : self;
   const raft = isConnected ? self?.report.raft : undefined;
   const voters = members.filter(({ isLearner }) => !isLearner);
-  const leader = members.find(({ id, fault }) => id === raft?.lead && !fault);
+  const leader = members.find(({ id }) => id === raft?.lead);
   for (const member of members) {
+    // A report needs a new connection, which can be slow while Raft's connection works.
+    member.isLate =
+      member.fault === "unresponsive" && leader && !leader.report?.silent?.includes(member.id);
     member.role = roleOf(member, leader, isConnected);
     member.alarm = !isQuotaAlarm(member.report?.alarm) && member.report?.alarm;
     const disconnected = member === local ? ["bad", ownFault] : UNKNOWN;
-    [member.tone, member.state] = isConnected ? stateOf(member, leader) : disconnected;
+    [member.tone, member.state] = isConnected ? stateOf(member, leader, members) : disconnected;
   }
-  const hasQuorum = 2 * voters.filter(({ fault }) => !fault).length > voters.length;
-  addObservers(members, hasQuorum && Boolean(leader));
+  const mostReport = 2 * voters.filter(({ fault }) => !fault).length > voters.length;
+  addObservers(members, mostReport && Boolean(leader));
   const observerCount = members.reduce(
     (sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0),
     0,
   );
+  // The others have a leader, but this member is cut off from it.
+  const isApart =
+    self &&
+    (leader ? leader.fault === "unreachable" : members.some(({ report }) => hasLeader(report)));
   let outage =
     self?.alarm && self.report.rejectsWrites && `${self.name} rejects writes: ${self.alarm}`;
-  if (!hasQuorum) outage = "No quorum: writes fail, and reads may be stale.";
-  else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
+  if (isApart) {
+    outage ||= `${self.name} cannot reach the leader: its writes fail, and its reads may be stale.`;
+  } else if (!leader) {
+    outage = mostReport
+      ? "No leader: writes wait for an election, and reads may be stale."
+      : "No quorum: writes fail, and reads may be stale.";
+  }
   const quotaAlarm = members.map(({ report }) => report?.alarm).find(isQuotaAlarm);
   return {
     ...body,
@@ -94,6 +105,7 @@ function interpret(body, ownFault) {
     self,
     local,
     leader,
+    isApart,
     observerCount,
     term: raft?.term,
     isConnected,
@@ -102,6 +114,8 @@ function interpret(body, ownFault) {
   };
 }
 
+const hasLeader = (report) => report && report.raft.lead !== "0";
+
 /** All members have the same keys, so this alarm is the cluster's. */
 const isQuotaAlarm = (text) => text?.includes("NOSPACE");
 
@@ -109,7 +123,7 @@ const isQuotaAlarm = (text) => text?.includes("NOSPACE");
  * An observer that no member lists any longer stays below its last source for a while. Without a
  * leader, observers keep leaving and joining their sources, so their state is unknown.
  */
-function addObservers(members, hasLeader) {
+function addObservers(members, isKnown) {
   const time = performance.now();
   const withState = (observer, [tone, state]) => ({ ...observer, tone, state });
   for (const member of members) {
@@ -122,12 +136,12 @@ function addObservers(members, hasLeader) {
       });
     }
     member.observers = listed.map((observer) =>
-      withState(observer, hasLeader ? observerState(observer) : UNKNOWN),
+      withState(observer, isKnown ? observerState(observer) : UNKNOWN),
     );
   }
   for (const [key, seen] of seenObservers) {
     const source = members.find(({ id }) => id === seen.source);
-    const state = hasLeader && source?.report ? ["bad", "unreachable"] : UNKNOWN;
+    const state = isKnown && source?.report ? ["bad", "unreachable"] : UNKNOWN;
     if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS) {
       seenObservers.delete(key);
     } else if (seen.time !== time) {
@@ -139,34 +153,44 @@ function addObservers(members, hasLeader) {
 function roleOf(member, leader, isConnected) {
   if (member === leader) return "leader";
   if (member.isLearner) return "learner";
-  return isConnected && !member.fault && "follower";
+  if (!isConnected || (member.fault && !member.isLate)) return false;
+  return !leader && member.report?.raft.lead === member.id ? "leader" : "follower";
 }
 
-function stateOf(member, leader) {
+function stateOf(member, leader, members) {
   if (member.fault && member.isLearner && !member.clientURLs.length) return ["warn", "not started"];
+  if (member.isLate) return ["warn", "report is late"];
   if (member.fault) return ["bad", member.fault];
   if (!member.report) return UNKNOWN;
   if (member.alarm && member.report.rejectsWrites) return ["bad", "rejects writes"];
-  const [tone, state] = replicationState(member, leader);
+  const [tone, state] = replicationState(member, leader, members);
   // A member that is catching up has an alarm too, but its progress is more informative.
   return member.alarm && tone === "good" ? ["bad", "unhealthy"] : [tone, state];
 }
 
-function replicationState(member, leader) {
-  if (member === leader) return ["good", "healthy"];
-  if (!leader || member.report.raft.lead === "0") return ["warn", "no leader"];
-  const raft = leader.report?.raft;
+function replicationState(member, leader, members) {
+  if (member.role === "leader") return ["good", "healthy"];
+  if (!hasLeader(member.report)) return ["warn", "no leader"];
+  const raft = leader?.report?.raft;
   const progress = raft?.progress[member.id];
-  // The leader's report is pending.
-  if (!progress) return UNKNOWN;
+  // Only the leader's report has the lag.
+  if (!progress) {
+    const { lead } = member.report.raft;
+    return ["good", `follows ${members.find(({ id }) => id === lead)?.name ?? lead}`];
+  }
   if (progress.state === "ProgressStateSnapshot") return ["warn", "loading a snapshot"];
   return lagState(raft.commit - progress.match);
+}
+
+export function leaderFact({ self, leader, isApart }) {
+  if (leader) return `leader ${leader.name}`;
+  return isApart ? `${self.name} has no leader` : "no leader";
 }
 
 function drawStatusBar(status) {
   const { members, self, local, leader, term, outage, quotaAlarm, isConnected, isStale } = status;
   const summary = [count(members.length, "member")];
-  if (isConnected) summary.push(leader ? `leader ${leader.name}` : "no leader", `term ${term}`);
+  if (isConnected) summary.push(leaderFact(status), `term ${term}`);
   const item = (member) => {
     const showsRole = member.tone === "good" && (member === leader || self !== leader);
     const suffix = member === local ? " (this member)" : "";
@@ -175,6 +199,7 @@ function drawStatusBar(status) {
   };
   // Only the leader has the exact time.
   const elected = leader && leader === self && self.report.elections.at(-1);
+  const where = status.isForwarded ? " at this proxy or observer and at the members" : "";
   render(
     byId("cluster"),
     strong(summary.join(", ")),
@@ -185,7 +210,7 @@ function drawStatusBar(status) {
       members.map(item),
     ),
     elected ? h("span", null, `elected ${new Date(1000 * elected.time).toLocaleString()}`) : null,
-    canEdit ? null : h("span", null, "read-only: --ui=edit enables editing"),
+    canEdit ? null : h("span", null, `read-only: --ui=edit${where} enables editing`),
   );
   const fault = [outage, isStale && STALE].filter(Boolean).join(" ");
   const alarm = fault || quotaAlarm;

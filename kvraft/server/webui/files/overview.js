@@ -1,6 +1,6 @@
 // The overview: a diagram of members and observers, charts, alarms and elections.
 
-import { byName, memberLink } from "./cluster.js";
+import { byName, leaderFact, memberLink } from "./cluster.js";
 import {
   badge,
   byteSize,
@@ -82,18 +82,23 @@ function keyFacts({ v2Index, v3Keys, v3Revision }) {
   ];
 }
 
+/** The health of the cluster, as a word and its tone. */
+export function healthOf(status) {
+  if (!status.isConnected) return ["Unknown", ""];
+  if (status.outage) return ["Unavailable", "bad"];
+  if (alarmsOf(status).length) return ["Degraded", "warn"];
+  return status.members.every(({ tone }) => tone) ? ["Healthy", "good"] : ["Unknown", ""];
+}
+
 export function overview(status, action) {
   const { members, self, local, leader, observerCount, isConnected } = status;
-  const alarms = alarmsOf(status);
-  const isKnown = isConnected && members.every(({ tone }) => tone);
-  let health = alarms.length ? badge("Degraded", "warn") : badge("Healthy", "good");
-  if (!alarms.length && !isKnown) health = badge("Unknown");
-  if (status.outage) health = badge("Unavailable", "bad");
-  if (!isConnected) health = badge("Unknown");
+  const [health, tone] = healthOf(status);
+  const reporting = members.filter(({ report }) => report).length;
   const viewpoint =
     self &&
     (local ? `served by ${self.name}` : `as seen by ${self.name}, through a proxy or an observer`);
   const facts = [
+    isConnected && leaderFact(status),
     count(members.length, "member"),
     count(observerCount, "observer"),
     ...keyFacts(status),
@@ -110,7 +115,7 @@ export function overview(status, action) {
   );
   return [
     pageHeader(
-      ["Overview", health],
+      ["Overview", badge(health, tone)],
       facts.map((fact) => h("span", null, fact)),
       action,
     ),
@@ -121,7 +126,7 @@ export function overview(status, action) {
         "Requests",
         "requests",
         (rate) => [number(Math.round(rate)), "per second"],
-        "all members",
+        reporting < members.length ? `${reporting} of ${members.length} members` : "all members",
       ),
       chart("Latency", "latency", latencyAndUnit, "mean"),
       memory.map(([api, usage]) =>
@@ -135,7 +140,7 @@ export function overview(status, action) {
       h(
         "div",
         { class: "columns" },
-        alarmsCard(isConnected ? alarms : [], isKnown),
+        alarmsCard(isConnected ? alarmsOf(status) : [], tone === "good"),
         electionsCard(status),
       ),
     ),
@@ -275,11 +280,11 @@ function alarmsOf({ members, self, quotaAlarm, isStale }) {
   ];
 }
 
-function alarmsCard(alarms, isKnown) {
+function alarmsCard(alarms, isHealthy) {
   const rows = alarms.map(([tone, subject, text]) =>
     h("li", { class: tone }, icon("alert"), strong(subject), withCode(text)),
   );
-  const none = isKnown
+  const none = isHealthy
     ? h("li", { class: "good" }, icon("check"), "No alarms")
     : h("li", { class: "hint" }, "Unknown");
   return card("Alarms", "", h("ul", { class: "alarms" }, rows.length ? rows : none));
