@@ -2,6 +2,7 @@
 
 import { parseJson } from "./bytes.js";
 
+const LOGIN_PATH = "/ui/login"; // responds whether v2 credentials are valid
 const COMPARE_FAILED = 101;
 const CONFLICTS = [100, COMPARE_FAILED, 105, 108]; // also: not found, exists, not empty
 
@@ -19,20 +20,23 @@ export const dropCredentials = () => Object.assign(credentials, { v2: null, v3: 
 /** No response, or an incomplete one. */
 export class ConnectionError extends Error {}
 
-/** An error response; `body` is its JSON. */
+/** An error response; `body` is its JSON. `denial` says why the `user`, if any, was denied. */
 export class ApiError extends Error {
-  constructor(status, body, api, user) {
+  constructor(status, body, api, user, isPasswordWrong) {
     const text = body.message ?? `the member responded with status ${status}`;
     const detail = body.cause ? `${text}: ${body.cause}` : text;
     const needsLogin =
       status === 401 ||
       text.startsWith("kvraft: only v2 auth is enabled") ||
       /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
+    const changed = isPasswordWrong && `The password of ${user.name} is no longer valid`;
+    const advice = changed ? "Log in again." : "Log in as a user with access.";
     super(
-      needsLogin
-        ? "Permission denied. Log in as a user with access."
-        : explain(body.errorCode, detail),
+      needsLogin ? `${changed || "Permission denied"}. ${advice}` : explain(body.errorCode, detail),
     );
+    this.isPasswordWrong = isPasswordWrong;
+    this.denial = user ? changed || `Permission denied for ${user.name}` : undefined;
+    this.advice = advice;
     this.api = api;
     this.status = status;
     this.code = body.errorCode ?? body.code;
@@ -113,7 +117,16 @@ export async function request(
   } catch {
     error = { message: text.trim() };
   }
-  throw new ApiError(response.status, error.error?.message ? error.error : error, api, user);
+  if (error.error?.message) error = error.error;
+  const isPasswordWrong = Boolean(user) && (await isWrongPassword(response, error, api, user));
+  throw new ApiError(response.status, error, api, user, isPasswordWrong);
+}
+
+/** v2 rejects a wrong password with the same response as a missing permission. */
+async function isWrongPassword({ status, url }, { message }, api, user) {
+  if (api === "v3") return /^etcdserver: authentication failed/.test(message);
+  if (status !== 401 || url.endsWith(LOGIN_PATH)) return false;
+  return !(await getJson(LOGIN_PATH, { user }));
 }
 
 export async function getJson(url, options) {

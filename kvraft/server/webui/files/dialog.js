@@ -91,7 +91,8 @@ export async function withLogin(act) {
   try {
     return await act();
   } catch (error) {
-    if (!error.needsLogin || (!error.isOutdated && (await login(error.api)) === null)) throw error;
+    if (!error.needsLogin || (!error.isOutdated && (await login(error.api, error.denial)) === null))
+      throw error;
     return act();
   }
 }
@@ -100,14 +101,14 @@ export async function withLogin(act) {
  * Prompts for the credentials of an API, once for any number of denied requests. Resolves with
  * them, or null. Then dispatches a `login` event on the window.
  */
-export function login(api) {
+export function login(api, denial) {
   const current = credentials[api]?.name;
   const content = [
     h(
       "p",
       null,
       current
-        ? `Permission denied for ${current}.`
+        ? `${denial ?? `Permission denied for ${current}`}.`
         : `The ${api} API of this cluster requires a user name and a password.`,
     ),
     field("User", "name", { required: true, autocomplete: "username" }),
