@@ -61,6 +61,7 @@ class LeasesRequest(NamedTuple):
     # Without `ids`, the response lists up to MAX_LEASES readable leases with their first keys. With
     # `ids`, it has only the TTLs of those leases.
     ids: Sequence[int] = ()
+    text: bytes = b""  # if keys of a lease contain this, they are listed instead of its first keys
 
 
 class RevisionsRequest(NamedTuple):
@@ -233,7 +234,9 @@ def _lock_row(keyspace: KeySpace, place: _Place, revision: int, meter: Meter) ->
     return [place.start.decode("latin-1"), place.is_queue, count, rows, blocker]
 
 
-def _lease_rows(call: Call, ids: Sequence[int]) -> Steps[list[list[Any]]]:
+def _lease_rows(
+    call: Call, ids: Sequence[int], search: TextSearch | None
+) -> Steps[list[list[Any]]]:
     """List `[ID, remaining TTL, granted TTL]` for those of these leases that exist.
 
     Without IDs, list all leases whose keys the caller may read, and add the number of keys and the
@@ -247,7 +250,7 @@ def _lease_rows(call: Call, ids: Sequence[int]) -> Steps[list[list[Any]]]:
         if lease := store.leases.by_id.get(lease_id):
             remaining_s = store.leases.remaining_s(lease, call.backend.now_ns())
             with suppress(RpcError):
-                keys = () if ids else _keys_of_lease(call, lease_id)
+                keys = () if ids else (yield from _keys_of_lease(call, lease_id, search, meter))
                 rows.append([str(lease_id), remaining_s, lease.ttl_s, *keys])
         if len(rows) > MAX_LEASES:
             break
@@ -266,14 +269,32 @@ def _encode_leases(rows: list[list[Any]], revision: int) -> Steps[list[bytes]]:
     return listing.finish(revision)
 
 
-def _keys_of_lease(call: Call, lease_id: int) -> tuple[int, list[str]]:
+def _matching_keys(call: Call, lease: int, search: TextSearch, meter: Meter) -> Steps[list[bytes]]:
+    store, last, found = call.backend.store, b"", list[bytes]()
+    while len(found) < KEYS_PER_LEASE and (attached := store.keyspace.lease_keys.get(lease)):
+        store.rights(call.caller).require_lease(READ, lease)
+        if not (keys := attached.after(last, BATCH)):
+            break
+        for key in keys:
+            if len(key) <= MAX_TEXT_BYTES and search.matches(key):
+                found.append(key)
+            if meter.spend(1 + len(key) // SCANNED_BYTES_PER_US):
+                yield
+        last = keys[-1]
+    return found
+
+
+def _keys_of_lease(
+    call: Call, lease_id: int, search: TextSearch | None, meter: Meter
+) -> Steps[tuple[int, list[str]]]:
     """Return the number of keys and the first ones. Raises RpcError unless all are readable."""
     store = call.backend.store
+    matching = (yield from _matching_keys(call, lease_id, search, meter)) if search else []
     store.rights(call.caller).require_lease(READ, lease_id)
     keys = store.keyspace.lease_keys.get(lease_id)
     if keys is None:
         return 0, []
-    first = islice(chain.from_iterable(keys.pages), KEYS_PER_LEASE)
+    first = islice(matching or chain.from_iterable(keys.pages), KEYS_PER_LEASE)
     named = [key.decode("latin-1") for key in first if len(key) <= MAX_TEXT_BYTES]
     return sum(map(len, keys.pages)), named
 
@@ -299,9 +320,13 @@ def _read(
     return listing.finish(revision)
 
 
-async def _names(request: NamesRequest, call: Call) -> list[bytes]:
-    if len(request.text) > MAX_TEXT_BYTES:
+def _validate_text(text: bytes) -> None:
+    if len(text) > MAX_TEXT_BYTES:
         raise RpcError(Code.INVALID_ARGUMENT, f"the text is longer than {MAX_TEXT_BYTES} bytes")
+
+
+async def _names(request: NamesRequest, call: Call) -> list[bytes]:
+    _validate_text(request.text)
     limit = request.limit if 0 < request.limit < MAX_NAMES else MAX_NAMES
     if request.lease:
         return await call.backend.run(_read(call, None, limit, _attached, call, request.lease))
@@ -333,7 +358,9 @@ async def _leases(request: LeasesRequest, call: Call) -> list[bytes]:
     """Unlike LeaseTimeToLive, this needs no quorum. Without one, TTLs may be too short."""
     backend = call.backend
     assert isinstance(backend, MemberBackend), "only members have the web UI"
-    rows = await backend.run(_lease_rows(call, request.ids))
+    _validate_text(request.text)
+    search = TextSearch(request.text) if request.text else None
+    rows = await backend.run(_lease_rows(call, request.ids, search))
     if rows and backend.has_leader():
         query = backend.query_leases([int(row[0]) for row in rows[:MAX_LEASES]])
         await loops.wait_until_done(query, backend.election_s)

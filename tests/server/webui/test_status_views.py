@@ -3,10 +3,9 @@
 import json
 import os
 import random
-import shutil
 import signal
 import subprocess
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from types import SimpleNamespace
 
@@ -27,19 +26,12 @@ from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.workloads.flannel import FLANNELD
 from tests.layers.fleet.ctl.fakes import run
 from tests.layers.fleet.hosts import Machine, Machines
-from tests.server.webui.conftest import visit
-from tests.server.webui.webdriver import firefox
+from tests.server.webui.scripts import TEXTS, TIMEOUT_S, agree, rows, show, texts
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux, pytest.mark.chromium]
 NO_NAMESPACES = probes.missing("namespaces", "iptables")
 needs_namespaces = pytest.mark.skipif(bool(NO_NAMESPACES), reason=NO_NAMESPACES)
 
-TIMEOUT_S = 60  # generous, for a busy machine
-TEXTS = """
-  const [rows, cells] = arguments;
-  return [...document.querySelectorAll(rows)].map((row) =>
-    [...row.querySelectorAll(cells)].map((cell) => cell.textContent));
-"""
 IS_GREEN = """
   const tone = (name) =>
     getComputedStyle(document.querySelector("#table .badge")).getPropertyValue(name);
@@ -48,45 +40,8 @@ IS_GREEN = """
 HOSTS = {f"0682a8f2{letter * 24}": f"10.0.0.{n}" for n, letter in enumerate("abc", 1)}
 
 
-@pytest.fixture(params=["chromium", "firefox"])
-def browser(request, context, tmp_path):
-    if request.param == "firefox":
-        if not shutil.which("firefox-esr"):
-            pytest.skip("needs Debian's firefox-esr")
-        with firefox(tmp_path) as tab:
-            yield tab
-        return
-    with context.new_page() as page:
-        yield SimpleNamespace(
-            visit=lambda url: visit(page, url),
-            run=lambda script, *args: page.evaluate(
-                f"(args) => (function () {{ {script} }})(...args)", args
-            ),
-        )
-
-
-def show(browser, view):
-    browser.run("location.hash = arguments[0]", view)
-
-
-def rows(browser):
-    return browser.run(TEXTS, "#table tbody tr", "td")
-
-
-def texts(browser, selector):
-    return browser.run(TEXTS, "body", selector)[0]
-
-
 def badge(browser, view):
     return int(*texts(browser, f"nav [data-view={view}] .badge"))
-
-
-def agree(shown, expected):
-    """Wait until both functions return the same."""
-    with suppress(TimeoutError):
-        wait_until("they agree", lambda: shown() == expected(), TIMEOUT_S, 0.1)
-        return
-    assert shown() == expected()
 
 
 def shuffled(rng, steps):
@@ -207,7 +162,10 @@ def test_subnets_agree_with_flanneld(browser, tmp_path, seed):
 
         def leases():
             found = json.loads(subprocess.check_output([*flanneld(0), "-status", "-json"]))
-            return [[each["subnet"], each["host"], each["backend"]] for each in found]
+            return [
+                [each["subnet"], each["host"], each["backend"], each["expires_s"] is None]
+                for each in found
+            ]
 
         def retire():
             join(2).kill()
@@ -230,7 +188,7 @@ def test_subnets_agree_with_flanneld(browser, tmp_path, seed):
         browser.visit(f"{store.client_url}/ui/#!subnets")
         for step in shuffled(rng, steps):
             step()
-            agree(lambda: rows(browser), leases)
+            agree(lambda: [[*row[:3], row[3] == "never"] for row in rows(browser)], leases)
             agree(lambda: badge(browser, "subnets"), lambda: len(rows(browser)))
 
 

@@ -143,6 +143,18 @@ def test_followers_list_the_ttl_that_only_the_leader_knows(cluster):
 
 
 @with_v3
+def test_a_lease_is_listed_with_the_keys_that_contain_a_text(cluster):
+    (url,) = cluster.urls
+    for lease, keys in ((1, ["a", "b", "c", "d", "web-1", "x"]), (2, ["y"])):
+        call(url, "v3/lease/grant", TTL=1000, ID=lease)
+        for key in keys:
+            put(url, key, "", lease)
+    found = call(url, "v3readonly/ui/leases", text=b64("WEB"))["names"]
+    assert [row[3:] for row in found] == [[6, ["web-1"]], [1, ["y"]]]
+    assert rejection(lambda: call(url, "v3readonly/ui/leases", text=b64("x" * 5000)))[0] == 400
+
+
+@with_v3
 def test_leases_are_listed_with_their_remaining_time_and_keys(cluster):
     (url,) = cluster.urls
     for lease in (1, 2):

@@ -216,7 +216,7 @@ export function byteSize(size) {
     : count(size, "byte");
 }
 
-/** A number of seconds in its two largest units: `1 h 59 min`. */
+/** A number of seconds in its two largest units that are not zero: `1 d 59 min`. */
 export function duration(seconds) {
   const whole = Math.max(0, Math.floor(seconds));
   const parts = [
@@ -225,7 +225,20 @@ export function duration(seconds) {
     [Math.floor(whole / 60) % 60, "min"],
     [whole % 60, "s"],
   ];
-  const first = parts.findIndex(([amount]) => amount);
-  const shown = parts.slice(first, first + 2).filter(([amount]) => amount);
+  const shown = parts.filter(([amount]) => amount).slice(0, 2);
   return shown.flat().join(" ") || "0 s";
+}
+
+const timeUntil = (end) => duration(Math.ceil((end - Date.now()) / 1000));
+
+/** The rest of a TTL that was read at `readAt`. `updateCountdowns` keeps it current. */
+export function countdown({ ttl, readAt }) {
+  const end = readAt + 1000 * ttl;
+  return h("span", { "data-end": end }, timeUntil(end));
+}
+
+export function updateCountdowns(parent) {
+  for (const span of parent.querySelectorAll("[data-end]")) {
+    render(span, timeUntil(span.dataset.end));
+  }
 }

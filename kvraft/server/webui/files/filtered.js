@@ -1,10 +1,10 @@
 // A table for thousands of rows. It draws the first ones, and offers a filter and the rest.
 
-import { button, h, hint, number, render, table } from "./dom.js";
+import { button, h, hint, number, render, table, updateCountdowns } from "./dom.js";
 
 const PAGE_ROWS = 500; // a browser draws these in 0.1 s, and 10,000 in 2 s
 
-const tables = new Map(); // by name: {columns, rows, filter, limit}, which outlast a redraw
+const tables = new Map(); // by name: {columns, rows, onFilter, filter, limit}; it outlasts a redraw
 addEventListener("login", () => tables.clear());
 addEventListener("hashchange", () => tables.clear());
 
@@ -23,17 +23,25 @@ function copyOf(cell) {
   return copy;
 }
 
-/** As `table`. The `name` tells it from the other tables of its view. */
-export function filteredTable(name, columns, rows) {
-  tables.set(name, { filter: "", limit: PAGE_ROWS, ...tables.get(name), columns, rows });
+export const filterOf = (name) => tables.get(name)?.filter ?? "";
+
+/**
+ * As `table`. The `name` tells it from the other tables of its view. `onFilter` is for rows whose
+ * content depends on the filter.
+ */
+export function filteredTable(name, columns, rows, onFilter) {
+  tables.set(name, { filter: "", limit: PAGE_ROWS, ...tables.get(name), columns, rows, onFilter });
   return h("div", { class: "filtered" }, partsOf(name));
 }
 
 function partsOf(name) {
-  const { columns, rows, filter, limit } = tables.get(name);
+  const { columns, rows, onFilter, filter, limit } = tables.get(name);
   const change = ({ target }, fields) => {
     Object.assign(tables.get(name), fields);
-    render(target.closest(".filtered"), partsOf(name));
+    const box = target.closest(".filtered");
+    render(box, partsOf(name));
+    updateCountdowns(box);
+    if ("filter" in fields) onFilter?.();
   };
   if (rows.length <= PAGE_ROWS && !filter) return table(columns, rows);
   const text = filter.toLowerCase();

@@ -3,7 +3,7 @@
 // tests compare them with those programs.
 
 import { byName } from "./cluster.js";
-import { badge, count, emptyState, h, hint, strong } from "./dom.js";
+import { badge, count, countdown, emptyState, h, hint, icon, strong } from "./dom.js";
 import { filteredTable } from "./filtered.js";
 import { observerItems } from "./overview.js";
 import { readValues, search } from "./v2.js";
@@ -14,23 +14,26 @@ const SHORT_ID_LENGTH = 8; // as in fleetctl
 const OCTET = "(25[0-5]|2[0-4]\\d|1\\d\\d|[1-9]?\\d)";
 const IPV4 = new RegExp(`^${OCTET}(\\.${OCTET}){3}$`);
 
-/** Each value below a directory: `{key, names, value}` with the names that lead to it. */
+/** Each value below a directory: its node, with the `names` that lead to it. */
 async function values(directory) {
-  return (await readValues(directory)).map(({ key, value }) => ({
-    key,
-    value,
-    names: key.slice(directory.length + 1).split("/"),
+  const nodes = await readValues(directory);
+  const readAt = Date.now();
+  return nodes.map((node) => ({
+    ...node,
+    readAt,
+    names: node.key.slice(directory.length + 1).split("/"),
   }));
 }
 
 /**
- * The records that `decode(names, fields)` builds from the JSON objects `depth` levels below a
- * directory. The keys of all other values, and of those that it rejects, are added to `invalid`.
+ * The records that `decode(names, fields, node)` builds from the JSON objects `depth` levels below
+ * a directory. The keys of all other values, and of those that it rejects, are added to `invalid`.
  */
 function recordsOf(found, depth, invalid, decode) {
-  return found.flatMap(({ key, names, value }) => {
+  return found.flatMap((node) => {
+    const { key, names, value } = node;
     const fields = names.length === depth && parseObject(value);
-    const record = fields && decode(names, fields);
+    const record = fields && decode(names, fields, node);
     if (record) return [record];
     invalid.push(key);
     return [];
@@ -112,7 +115,7 @@ async function unitRows(invalid) {
     ]),
     ...[...desired]
       .filter(([unit]) => !reported.has(unit))
-      .map(([unit, state]) => [unit, state, badge("not reported"), ""]),
+      .map(([unit, state]) => [unit, state, unreportedBadge(state), ""]),
   ].sort(byFirst);
 }
 
@@ -127,6 +130,12 @@ async function countUnits() {
 function stateBadge({ activeState, subState }) {
   const text = [activeState, subState].map((state) => asText(state) || "-").join(", ");
   return badge(text, { active: "good", failed: "bad" }[activeState]);
+}
+
+/** Only an inactive unit needs no machine. */
+function unreportedBadge(desired) {
+  const isMissing = desired !== "inactive";
+  return badge([isMissing && icon("alert"), "not reported"], isMissing ? "warn" : "");
 }
 
 function machineLabel(id, { address }) {
@@ -153,9 +162,10 @@ async function subnetRows(invalid) {
   // The leases of some backends name none.
   const backend = goField(goField(parseObject(config?.value), "backend"), "type");
   const usual = config ? asText(backend).toLowerCase() || "udp" : "";
-  return recordsOf(leases, 1, invalid, ([name], fields) => {
+  return recordsOf(leases, 1, invalid, ([name], fields, node) => {
     const [subnet, host] = [name.replace("-", "/"), asText(goField(fields, "publicip"))];
-    const row = [subnet, host, asText(goField(fields, "backendtype")) || usual];
+    const expiry = node.ttl === undefined ? hint("never") : ["in ", countdown(node)];
+    const row = [subnet, host, asText(goField(fields, "backendtype")) || usual, expiry];
     return isSubnet(subnet) && IPV4.test(host) && row;
   }).sort(byFirst);
 }
@@ -229,7 +239,7 @@ export const LAYER_VIEWS = {
     "Subnets",
     "The leases of flannel's hosts. A lease outlasts its host.",
     "network",
-    ["Subnet", "Host", "Backend"],
+    ["Subnet", "Host", "Backend", "Expires"],
     subnetRows,
   ),
   observers: {

@@ -8,7 +8,7 @@ import {
   badge,
   card,
   count,
-  duration,
+  countdown,
   emptyState,
   h,
   hint,
@@ -46,7 +46,7 @@ async function readV2(directory, kind) {
     const who = host ? `${host}, PID ${pid}` : startOf(entry).replace(/^[0-9a-f]{32} (?=.)/, "");
     // python-etcd renews a key by creating it again, so only the name has its index.
     const index = BigInt(nameOf(entry.name));
-    return { path: directory + entry.name, who, index, requested, ttl: entry.ttl };
+    return { path: directory + entry.name, who, index, requested, expiry: entry.ttl && entry };
   };
   const queues = [...Map.groupBy(keys, ({ name }) => parentOf(name))]
     // The listing may have ended before the holder of the last queue.
@@ -91,7 +91,7 @@ async function readV3() {
   });
   const firsts = queues.map(({ clients }) => clients[0]);
   const leases = await v3.leasesOf(firsts);
-  for (const client of firsts) client.ttl = leases.get(client.lease)?.ttl;
+  for (const client of firsts) client.expiry = leases.get(client.lease);
   return { queues, rest: complete ? null : v3.root };
 }
 
@@ -153,7 +153,7 @@ function row(space, queue) {
     size > clients.length && link({ path, who: `and ${count(size - clients.length, "other")}` });
   const nobody = hint(holder?.path === path ? "not recorded" : "none");
   const detail = holder
-    ? holder.ttl && `TTL ${duration(holder.ttl)}`
+    ? holder.expiry && ["TTL ", countdown(holder.expiry)]
     : ["blocked by ", link({ path: blocker, who: blocker })];
   return [
     strong(name),

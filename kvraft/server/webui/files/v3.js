@@ -147,10 +147,10 @@ export function checkLogin(user) {
 
 /**
  * The leases with these IDs, as `{id, ttl, grantedTtl, readAt}`. Without IDs, all leases, each also
- * with its `keyCount` and its first `keys`.
+ * with its `keyCount` and its first `keys`, or the first that contain `text`.
  */
-export async function readLeases(ids) {
-  const { names: rows, complete } = await call("ui/leases", { ids });
+export async function readLeases(ids, text = "") {
+  const { names: rows, complete } = await call("ui/leases", { ids, text: btoa(keyOf(text)) });
   const readAt = Date.now();
   const leases = rows.map(([id, ttl, grantedTtl, keyCount, keys]) => ({
     id: BigInt(id),

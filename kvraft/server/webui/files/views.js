@@ -1,18 +1,20 @@
 // The navigation, and the views beside the overview and the keys. No watch covers their data, so
 // the current one is polled.
 
-import { credentials } from "./api.js";
 import { login } from "./dialog.js";
 import {
   badge,
   button,
   byId,
   card,
+  duration,
   emptyState,
   icon,
   loadingState,
   pageHeader,
   render,
+  throttle,
+  updateCountdowns,
 } from "./dom.js";
 import { LAYER_VIEWS } from "./layers.js";
 import { leasesCard } from "./leases.js";
@@ -22,6 +24,9 @@ import * as v2 from "./v2.js";
 
 const POLL_MS = 1500;
 const IDLE_FACTOR = 20; // a view that is slow to read is read less often, to spare the member
+const OLD_MS = 2 * POLL_MS; // older content shows its age
+const TICK_MS = 500; // so that a countdown skips no second
+const REREAD_MS = 150; // between reads while the user types a filter
 const COUNT_MS = 15000; // between checks for which layers have rows
 
 export class Views {
@@ -31,6 +36,10 @@ export class Views {
   #name = null;
   #timer = 0;
   #reads = 0; // of a view; only the latest one is drawn
+  #content = null; // that has been read, but not drawn yet
+  #readAt = null; // when the read of the latest content began
+  #drawSoon = throttle(0, () => this.#draw());
+  #refreshSoon = throttle(REREAD_MS, () => this.refresh());
   #views = {
     locks: {
       title: "Locks and elections",
@@ -40,7 +49,7 @@ export class Views {
     leases: {
       title: "Leases",
       subtitle: "A lease deletes its keys unless a client renews it in time.",
-      content: () => leasesCard(() => this.refresh()),
+      content: () => leasesCard(this.#refreshSoon),
     },
     users: {
       title: "Users and roles",
@@ -53,6 +62,7 @@ export class Views {
   constructor() {
     this.countLayers();
     setInterval(() => this.countLayers(), COUNT_MS);
+    setInterval(() => document.hidden || this.#drawSoon(), TICK_MS);
     addEventListener("login", () => {
       this.#counts = {};
       this.#drawNavigation();
@@ -69,7 +79,8 @@ export class Views {
     this.#name = name;
     this.#drawNavigation();
     byId("table").replaceChildren();
-    if (this.titleOf(name)) this.#draw(loadingState());
+    [this.#content, this.#readAt] = [loadingState(), null];
+    this.#draw();
     this.refresh();
   }
 
@@ -80,7 +91,8 @@ export class Views {
       ? null
       : await this.#views[name].content(this.#status).catch(errorCard);
     if (read !== this.#reads) return;
-    if (content) this.#draw(content);
+    if (content) [this.#content, this.#readAt] = [content, startedAt];
+    this.#drawSoon();
     if (name in LAYER_VIEWS) this.#count(name);
     clearTimeout(this.#timer);
     this.#timer = setTimeout(
@@ -107,7 +119,9 @@ export class Views {
     if (document.hidden) return;
     // A login replaces the object, which discards a pending count.
     const counts = this.#counts;
-    counts[name] = await LAYER_VIEWS[name].count(this.#status).catch(() => 0);
+    counts[name] = await LAYER_VIEWS[name]
+      .count(this.#status)
+      .catch((error) => (error.needsLogin ? 0 : counts[name]));
     this.#drawNavigation();
   }
 
@@ -119,10 +133,18 @@ export class Views {
     );
   }
 
-  #draw(content) {
-    const { title, subtitle } = this.#views[this.#name];
-    byId("table").setAttribute("aria-label", title);
-    render(byId("table"), pageHeader(title, subtitle), content);
+  /** Draw new content, if any, and update all that changes with time. */
+  #draw() {
+    if (!this.titleOf(this.#name)) return;
+    const [box, { title, subtitle }] = [byId("table"), this.#views[this.#name]];
+    const ageMs = this.#readAt === null ? 0 : performance.now() - this.#readAt;
+    const age = ageMs > OLD_MS && badge(`${duration(ageMs / 1000)} old`, "warn");
+    const header = pageHeader(title, subtitle, age);
+    box.setAttribute("aria-label", title);
+    if (this.#content) render(box, header, this.#content);
+    else render(box.firstChild, [...header.childNodes]);
+    this.#content = null;
+    updateCountdowns(box);
   }
 
   #drawNavigation() {
@@ -147,8 +169,7 @@ function errorCard(error, title = "Error") {
   if (!error.needsLogin) {
     return card(title, "", emptyState("alert", "Cannot read this view", error.message));
   }
-  const user = credentials[error.api]?.name;
-  const heading = user ? `Permission denied for ${user}` : "Login required";
-  const logIn = button(`Log in to ${error.api}`, () => login(error.api));
-  return card(title, "", emptyState("lock", heading, "Log in as a user with access.", logIn));
+  const logIn = button(`Log in to ${error.api}`, () => login(error.api, error.denial));
+  const heading = error.denial ?? "Login required";
+  return card(title, "", emptyState("lock", heading, error.advice, logIn));
 }
