@@ -18,7 +18,7 @@ import { login, wasPrompted } from "./dialog.js";
 import { Directories } from "./directories.js";
 import { byId, canEdit, h, icon, loadingState, render, throttle } from "./dom.js";
 import { Live } from "./live.js";
-import { countV2Keys, overview, recordSample } from "./overview.js";
+import { countV2Keys, healthOf, overview, recordSample } from "./overview.js";
 import { cleanKey, decodePath, isDirectory, parentOf, pathOf } from "./paths.js";
 import { setUpSearch } from "./search.js";
 import { Selection } from "./selection.js";
@@ -37,6 +37,7 @@ let users = { ...credentials }; // for whom the page has read what it shows
 let directories; // of the current key space and user
 let status = null; // of the cluster
 let shownHash = null;
+let viewTitle = "";
 
 document.body.dataset.begun = "yes"; // all files have loaded: see retry.js
 
@@ -46,9 +47,34 @@ history.replaceState(null, "", `/ui/${location.hash}`);
 // --- notices ---
 
 function notify(text, tone = "info", ...more) {
-  byId("notice").replaceChildren(text, ...more);
+  render(byId("notice"), text, more);
   byId("notice").className = `banner ${tone}`;
   byId("notice").hidden = !text;
+}
+
+// A user who may not list the root cannot click through to a permitted directory.
+const pathField = h("input", { "aria-label": "Path to open", required: true, autocomplete: "off" });
+const pathForm = h("form", { onsubmit: openTypedPath }, pathField, h("button", null, "Open"));
+
+/** The final slash of a directory is optional. */
+async function openTypedPath(event) {
+  event.preventDefault();
+  const { space } = directories;
+  const { path } = parseHash(space.link(space.root + pathField.value));
+  const directory = isDirectory(path) ? path : `${path}/`;
+  const listing = await space.list(directory, { limit: 1, allowPartial: true }).catch(() => null);
+  if (space !== directories.space) return;
+  await open(listing?.entries.length ? directory : path);
+  restoreFocus();
+}
+
+/** If the focused element has been removed, let the keyboard continue in the current view. */
+function restoreFocus() {
+  if (document.activeElement !== document.body) return;
+  const target = byId(
+    { overview: "overview", keys: "chosen" }[document.body.dataset.view] ?? "table",
+  );
+  (pathField.isConnected ? pathField : target).focus({ preventScroll: true });
 }
 
 async function fail(error) {
@@ -57,15 +83,11 @@ async function fail(error) {
   else if (!error.needsLogin) notify(error.message, "bad");
   else if (!wasPrompted[error.api]) await login(error.api);
   else {
-    const user = credentials[error.api]?.name;
-    const cause = user ? `Permission denied for ${user}` : "Reading this requires a login";
-    const example = `/ui/${directories.space.link("/directory/")}`;
-    const advice = `To open a directory that you may read, use its URL, such as ${example}.`;
-    notify(
-      `${cause}. ${advice} `,
-      "warn",
-      h("button", { onclick: () => login(error.api) }, "Log in"),
-    );
+    const cause = error.denial ?? "Reading this requires a login";
+    const logIn = h("button", { onclick: () => login(error.api, error.denial) }, "Log in");
+    pathField.placeholder = `${directories.space.root}app/`;
+    if (error.isPasswordWrong) notify(`${cause}.`, "warn", logIn);
+    else notify(`${cause}. Open a path that you may read:`, "warn", pathForm, logIn);
   }
 }
 
@@ -118,6 +140,7 @@ const search = setUpSearch(tree, {
   onClear: revealSelection,
 });
 const drawKeysSoon = throttle(DRAW_MS, drawKeys);
+const drawOverviewSoon = throttle(0, drawOverview);
 const live = new Live({
   started: () => changes.clear(),
   events(list) {
@@ -184,8 +207,16 @@ function useSpace(space) {
   render(byId("user"), credentials[space.api] && [icon("users"), credentials[space.api].name]);
 }
 
+/** Show trouble in the tab's title, and announce each change of health to screen readers. */
+function drawHealth() {
+  const [health, tone] = status ? healthOf(status) : [];
+  const isTrouble = tone === "warn" || tone === "bad" || status?.isConnected === false;
+  document.title = [isTrouble && health, viewTitle, "kvraft"].filter(Boolean).join(" · ");
+  render(byId("health"), health && `Cluster health: ${health}`);
+}
+
 function drawOverview() {
-  if (document.body.dataset.view !== "overview") return;
+  if (document.hidden || document.body.dataset.view !== "overview") return;
   if (status) countV2Keys(status);
   const create = () => selection.run(() => createKey(directories.space, directories.space.root));
   render(
@@ -225,8 +256,8 @@ async function route() {
   if (!isLost()) notify("");
   if (space !== directories.space) useSpace(space);
   document.body.dataset.view = view;
-  const title = view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview");
-  document.title = `${title} · kvraft`;
+  viewTitle = view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview");
+  drawHealth();
   byId("overview").hidden = view !== "overview";
   byId("browser").hidden = view !== "keys";
   byId("table").hidden = !views.titleOf(view);
@@ -248,22 +279,45 @@ async function afterLogin() {
   if (!isLost()) notify("");
   if (users.v2 === credentials.v2 && users.v3 === credentials.v3) {
     views.countLayers();
+    restoreFocus();
     return reload(); // a denial now gets a notice instead of the dialog
   }
   const previous = userName(users);
-  if (previous && previous !== userName()) logouts.postMessage(previous);
+  const isOtherUser = previous && previous !== userName();
+  if (isOtherUser) {
+    logouts.postMessage(previous);
+    pathField.value = byId("search").elements.text.value = "";
+  }
   users = { ...credentials };
   byId("logout").hidden = !userName();
   abortReads();
   useSpace(directories.space);
   views.show(document.body.dataset.view);
   views.countLayers();
-  await Promise.all([selection.forget(directories), revealSelection()]);
+  const reads = [selection.forget(directories), revealSelection()];
+  restoreFocus();
+  await Promise.all([...reads, isOtherUser && leaveIfDenied()]);
   linkToLastDirectory();
+}
+
+/** A path can be a secret too, so it stays only for a user who may read it, or who is editing it. */
+async function leaveIfDenied() {
+  const [{ space }, { path }] = [directories, selection];
+  if (path === null) return;
+  const read = isDirectory(path) ? directories.load(path) : space.read(path);
+  const isDenied = await read.then(
+    () => false,
+    (error) => error.needsLogin && !error.isOutdated,
+  );
+  if (isDenied && path === selection.path && !selection.isUnsaved) {
+    await open(space.root, { replace: true });
+  }
 }
 
 /** The reload also removes dialogs and edits. The login ends even if the user declines it. */
 function logOut() {
+  const { space } = directories;
+  if (selection.path !== null) history.replaceState(null, "", space.link(space.root));
   dropCredentials();
   dispatchEvent(new Event("login"));
   location.reload();
@@ -323,7 +377,8 @@ pollCluster((latest, isConnected) => {
   recordSample(status);
   offerV3(status);
   views.setStatus(status);
-  drawOverview();
+  drawHealth();
+  drawOverviewSoon();
 });
 // With a top-level `await`, WebKit would run retry.js before this module, and reload indefinitely.
 route();
