@@ -511,7 +511,7 @@ def test_machines_units_and_subnets_are_shown_as_tables(page, cluster):
     expect(cells).to_have_text([machine, "192.168.0.10", "role=worker"])
     expect(page.get_by_role("button", name="Observers")).to_have_count(0)  # there are none
     page.get_by_role("button", name="Subnets 1").click()
-    expect(cells).to_have_text(["10.1.2.0/24", "192.168.0.10", ""])
+    expect(cells).to_have_text(["10.1.2.0/24", "192.168.0.10", "", "never"])
     page.get_by_role("button", name="Units 2").click()
     running = ["web.service", "launched", "active, running", "0682a8f2.../192.168.0.10"]
     expect(cells).to_have_text([f"{HOSTILE}.service", "inactive", "not reported", "", *running])
