@@ -76,6 +76,7 @@ class Backlog:
         self._watch_task: asyncio.Task[None] | None = None
         self._losses_end_s = 0.0  # when all losses are forgotten
         self._unwatched_s = 0.0  # how long to do without the watch; 0 to keep it
+        self._is_unwatched = False  # the watch closes only at its next event
         self._used_up = asyncio.Event()
 
     async def pop(self, *, wait: bool) -> tuple[KeyNode, JobRecord] | None:
@@ -122,8 +123,9 @@ class Backlog:
         losses = min(max(0.0, self._losses_end_s - now_s) / LOSS_MEMORY_S + 1, MAX_LOSSES)
         self._losses_end_s = now_s + losses * LOSS_MEMORY_S
         offered, keys = len(self._offered), len(self._tree.files)
-        if self._unwatched_s:
-            for _ in range(rng.randint(0, min(int(SKIP_BASE**losses), offered))):
+        if self._is_unwatched:
+            kept = offered - rng.randint(0, min(int(SKIP_BASE**losses), offered))
+            while len(self._offered) > kept:
                 self._offered.discard(heapq.heappop(self._order)[1])
         elif losses > CROWDED_LOSSES and offered > LONG_QUEUE + keys / KEYS_PER_JOB:
             # Clients that read the queue together would all start at the same job.
@@ -156,6 +158,7 @@ class Backlog:
 
     async def _follow(self) -> None:
         while await self._watch_until_crowded():
+            self._is_unwatched = True
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._used_up.wait(), self._unwatched_s)
 
@@ -166,7 +169,7 @@ class Backlog:
         async with resync_on_reconnect(watch):
             async for change in watch:
                 if isinstance(change, Resync):
-                    self._unwatched_s = 0
+                    self._unwatched_s, self._is_unwatched = 0, False
                 # A reload may have overtaken the watch.
                 if isinstance(change, Resync) or change.index > self._tree.index:
                     self._apply(change)
