@@ -169,7 +169,7 @@ def test_subnets_agree_with_flanneld(browser, tmp_path, seed):
 
         def retire():
             join(2).kill()
-            (subnet,) = (subnet for subnet, host, _ in leases() if host == network.host(2))
+            (subnet,) = (subnet for subnet, host, *_ in leases() if host == network.host(2))
             write("DELETE", f"subnets/{subnet.replace('/', '-')}")
 
         for number in range(4):

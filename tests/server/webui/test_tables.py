@@ -20,7 +20,8 @@ STALL_READS = """
     return send.call(window, url, options);
   };
 """
-SKIP_AN_HOUR = "const now = Date.now; Date.now = () => now() + 3600 * 1000"
+# In Firefox, a script has a `Date` of its own.
+SKIP_AN_HOUR = "const now = window.Date.now; window.Date.now = () => now() + 3600 * 1000"
 TABLE = "document.querySelector('#table').textContent"
 
 
