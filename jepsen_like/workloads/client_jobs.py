@@ -6,16 +6,18 @@ They are killed and paused like daemons. After the faults, the queue must drain.
 import asyncio
 import contextlib
 import itertools
+import math
 import re
 import sys
+import time
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.check.jobs import DONE, RAISED, JobRun, check_jobs
+from jepsen_like.check.jobs import DONE, RAISED, JobPut, JobRun, QueueHistory, check_jobs
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.daemon import Daemon, retire
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.workloads.job_worker import ATTEMPTS, BEGAN, QUEUE
+from jepsen_like.workloads.job_worker import ATTEMPTS, BEGAN, QUEUE, RETRY_DELAYS_S, TTL_S
 from jepsen_like.workloads.workload import BEGIN_S, Context, set_within
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError
@@ -23,9 +25,10 @@ from kvraft.client.errors import ClientError
 PROGRAM: Final = (sys.executable, "-m", "jepsen_like.workloads.job_worker")
 KINDS: Final = ("async", "async", "sync")
 PUT_INTERVAL_S: Final = 0.2
+PUT_DELAYS_S: Final = (0, 0, 1, 0, 0, 0, 4)  # in turn
 DRAIN_S: Final = 90.0
 POLL_S: Final = 0.2
-_LINE: Final = re.compile(rf"^({BEGAN}|{DONE}|{RAISED}) (\d+) ([\d.]+)$", re.MULTILINE)
+_LINE: Final = re.compile(rf"^({BEGAN}|{DONE}|{RAISED}) (\S+) (\d+) ([\d.]+)$", re.MULTILINE)
 
 
 class ClientJobs:
@@ -45,8 +48,7 @@ class ClientJobs:
             for number, kind in enumerate(KINDS)
         ]
         cluster.daemons += self._programs
-        self._acknowledged: list[str] = []
-        self._set_aside: set[str] = set()
+        self._history = QueueHistory(TTL_S, ATTEMPTS, RETRY_DELAYS_S)
         self._problems: list[str] = []
 
     async def run(self, stopped: asyncio.Event) -> None:
@@ -55,16 +57,17 @@ class ClientJobs:
         async with Client(self._urls) as client, asyncio.TaskGroup() as group:
             group.create_task(self._produce(client, stopped))
             deadline = Deadline(BEGIN_S, POLL_S)
-            while not (stopped.is_set() or all(map(self._runs_of, self._programs))):
+            while not (stopped.is_set() or all(map(read_runs, self._programs))):
                 await deadline.wait("some workers never get a job")
             for program in self._programs:
                 program.active = True
 
     async def _produce(self, client: Client, stopped: asyncio.Event) -> None:
-        for job in map(str, itertools.count(1)):
+        for number, delay_s in enumerate(itertools.cycle(PUT_DELAYS_S), 1):
+            job, put = str(number), JobPut(time.monotonic(), delay_s)
             with contextlib.suppress(ClientError):
-                await client.queue(QUEUE).put(job)
-                self._acknowledged.append(job)
+                await client.queue(QUEUE).put(job, delay_s=delay_s)
+                self._history.puts[job] = put
             if await set_within(stopped, PUT_INTERVAL_S):
                 return
 
@@ -81,26 +84,31 @@ class ClientJobs:
 
     async def _has_drained(self, client: Client) -> bool:
         with contextlib.suppress(ClientError):
-            self._set_aside = {job.value for job in await client.queue(QUEUE).failed()}
+            failed = await client.queue(QUEUE).failed()
+            self._history.set_aside = {job.value: math.inf for job in failed}
             jobs = await client.get(f"{QUEUE}/jobs", quorum=True)
-            return len(jobs.node.nodes) == len(self._set_aside)
+            return len(jobs.node.nodes) == len(self._history.set_aside)
         return False
 
     def check(self) -> CheckResult:
-        runs = [run for program in self._programs for run in self._runs_of(program)]
-        faults = self._context.fault_times()
-        problems = check_jobs(self._acknowledged, runs, self._set_aside, faults, ATTEMPTS)
+        history = self._history
+        history.runs = runs = [run for each in self._programs for run in read_runs(each)]
+        history.faults = self._context.fault_times()
         text = (
-            f"{len(self._acknowledged)} jobs in {len(runs)} runs; "
-            f"{sum(not run.outcome for run in runs)} cut short, {len(self._set_aside)} set aside"
+            f"{len(history.puts)} jobs in {len(runs)} runs; "
+            f"{sum(not run.outcome for run in runs)} cut short, "
+            f"{len(history.set_aside)} set aside"
         )
-        return CheckResult.from_problems(self._problems + problems, text, runs)
+        return CheckResult.from_problems(self._problems + check_jobs(history), text, runs)
 
-    def _runs_of(self, program: Daemon) -> list[JobRun]:
-        text = program.log_file.read_text(errors="replace") if program.log_file.exists() else ""
-        # The line of an outcome replaces that of its beginning.
-        words = {(job, began): word for word, job, began in _LINE.findall(text)}
-        return [
-            JobRun(job, float(began), "" if word == BEGAN else word)
-            for (job, began), word in words.items()
-        ]
+
+def read_runs(worker: Daemon) -> list[JobRun]:
+    """Return the runs in the output of a worker, which has one job at a time."""
+    text = worker.log_file.read_text(errors="replace") if worker.log_file.exists() else ""
+    runs: list[JobRun] = []
+    for word, job, attempt, time_s in _LINE.findall(text):
+        if word == BEGAN:
+            runs.append(JobRun(job, float(time_s), int(attempt)))
+        else:
+            runs[-1].outcome, runs[-1].ended_s = word, float(time_s)
+    return runs

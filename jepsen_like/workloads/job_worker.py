@@ -2,7 +2,7 @@
 
     python -m jepsen_like.workloads.job_worker async|sync URL...
 
-Lines are `WORD JOB SECONDS`, with the time of the run's beginning on the system-wide clock.
+Lines are `WORD JOB ATTEMPT SECONDS`, with the time on the system-wide clock.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from kvraft.client.sync import SyncClient
 QUEUE: Final = "/jepsen-jobs"
 TTL_S: Final = 5
 ATTEMPTS: Final = 3
+RETRY_DELAYS_S: Final = (1, 2)
 BEGAN: Final = "began"
 WORK_S: Final = 0.5  # the longest handler
 
@@ -33,38 +34,36 @@ def is_unexpected(record: logging.LogRecord) -> bool:
     return not (record.exc_info and record.exc_info[0] is HandlerFailed)
 
 
-def begin(job: str) -> float:
-    began_s = time.monotonic()
-    print(BEGAN, job, began_s, flush=True)
-    return began_s
+def report(word: str, job: str, attempt: int) -> None:
+    print(word, job, attempt, time.monotonic(), flush=True)
 
 
-def end(job: str, began_s: float) -> None:
+def end(job: str, attempt: int) -> None:
     """Every tenth job always fails."""
-    print(RAISED if job.endswith("0") else DONE, job, began_s, flush=True)
+    report(RAISED if job.endswith("0") else DONE, job, attempt)
     if job.endswith("0"):
         raise HandlerFailed
 
 
 async def work(urls: list[str]) -> None:
     async with Client(urls) as client:
-        queue = client.queue(QUEUE, ttl=TTL_S, attempts=ATTEMPTS, retry_delay_s=1)
+        queue = client.queue(QUEUE, ttl=TTL_S, attempts=ATTEMPTS, retry_delay_s=RETRY_DELAYS_S)
         while True:
             async with queue.take() as job:
-                began_s = begin(job.value)
+                report(BEGAN, job.value, job.attempt)
                 await asyncio.sleep(random.uniform(0, WORK_S))
-                end(job.value, began_s)
+                end(job.value, job.attempt)
 
 
 def work_sync(urls: list[str]) -> None:
     with SyncClient(urls) as client:
-        queue = client.queue(QUEUE, ttl=TTL_S, attempts=ATTEMPTS, retry_delay_s=1)
+        queue = client.queue(QUEUE, ttl=TTL_S, attempts=ATTEMPTS, retry_delay_s=RETRY_DELAYS_S)
         while True:
             with queue.take() as job:
-                began_s = begin(job.value)
+                report(BEGAN, job.value, job.attempt)
                 time.sleep(random.uniform(0, WORK_S))
                 if job.held:
-                    end(job.value, began_s)
+                    end(job.value, job.attempt)
 
 
 def main() -> None:
