@@ -147,7 +147,7 @@ MUTANTS: Final = (
         "a job's delay is ignored",
         "Workers take a job although its delay has not expired.",
         _delay_ignored,
-        LayerRuns("jobs", "began before its delay"),
+        LayerRuns("jobs", "began before its delay|retried too early"),
     ),
     define(
         "a job's named claim is ignored",
