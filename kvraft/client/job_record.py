@@ -11,8 +11,10 @@ format 1 holds a job by `claims/ID`, so it and we leave each other's running job
 """
 
 import json
-from collections.abc import Container
+from collections.abc import Mapping
 from typing import Final, NamedTuple
+
+from kvraft.client.model import KeyNode
 
 JOBS: Final = "/jobs"
 CLAIMS: Final = "/claims"
@@ -78,9 +80,10 @@ def claim_key(job_key: str, name: str = "") -> str:
     return f"{jobs.removesuffix(JOBS)}{CLAIMS}/{name or job_id}"
 
 
-def claim_in_force(job_key: str, record: JobRecord, keys: Container[str]) -> str | None:
-    """Return the one of `keys` that keeps a job from being free, if any."""
+def claim_in_force(job_key: str, record: JobRecord, files: Mapping[str, KeyNode]) -> str | None:
+    """Return the key of the one of `files` that keeps a job from being free, if any."""
     for claim in (claim_key(job_key, record.claim), claim_key(job_key)):
-        if claim in keys:
+        # A copy of the queue may have dropped the TTLs, and such a claim would never end.
+        if (node := files.get(claim)) and (node.ttl or node.expiration):
             return claim
     return None

@@ -48,7 +48,8 @@ class MappingFile:
         except FileNotFoundError:
             return None
         except (OSError, ValueError, RecursionError) as error:
-            log.warning("ignoring %s for the mapping %s: %s", self.path, self._directory, error)
+            text = "ignoring %s, which the mapping %s will replace: %s"
+            log.warning(text, self.path, self._directory, error)
             return None
 
     def save(self, texts: dict[str, str]) -> None:

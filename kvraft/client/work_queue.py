@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
+from kvraft.client import requests
 from kvraft.client.attempt import Policy, QueueStore
 from kvraft.client.backlog import Backlog
 from kvraft.client.errors import (
@@ -35,9 +36,7 @@ from kvraft.client.job_record import (
     claim_key,
 )
 from kvraft.client.model import KeyNode
-from kvraft.client.operations import rewrite
 from kvraft.client.refresher import check_ttl
-from kvraft.client.requests import stored_key
 from kvraft.client.tree import parent_of
 from kvraft.client.value_codec import Codec
 
@@ -118,7 +117,7 @@ class Queue[V = Any]:
         attempts: int | None,
         retry_delay_s: int | Sequence[int],
     ) -> None:
-        self.directory = stored_key(name)
+        self.directory = requests.stored_key(name)
         if self.directory == "/":
             raise ValueError(f"a queue's name must not be empty or only slashes: {name!r}")
         delays_s = tuple(retry_delay_s) if isinstance(retry_delay_s, Sequence) else (retry_delay_s,)
@@ -225,24 +224,29 @@ class Queue[V = Any]:
 
     async def requeue(self, key: str) -> None:
         """Give a failed job new attempts. Raises KeyError if `key` is no failed job."""
-
-        def reset(text: str | None) -> str | None:
-            record = JobRecord.parse(text)
-            if record is None or not record.failed:
-                return None
-            return JobRecord(record.value, since=time.time()).text()
-
-        if not self._is_job_key(key) or not await rewrite(self._store, key, reset):
-            raise KeyError(key)
+        with contextlib.suppress(KeyNotFound, CompareFailed):
+            node = await self._failed_node(key)
+            if (record := JobRecord.parse(node.value)) is not None:
+                text = JobRecord(record.value, since=time.time()).text()
+                swap = requests.compare_and_swap(key, text, prev_index=node.modified_index)
+                # Failed jobs may be what fills the quota.
+                await self._store._perform(requests.using_reserve(swap))
+                return
+        raise KeyError(key)
 
     async def discard(self, key: str) -> None:
         """Delete a failed job. Raises KeyError if `key` is no failed job."""
-        with contextlib.suppress(KeyNotFound, CompareFailed):
-            if self._is_job_key(key):
-                node = (await self._store.get(key, quorum=True)).node
-                if not node.dir and _record_of(node).failed:
-                    await self._store.compare_and_delete(key, prev_index=node.modified_index)
-                    return
+        try:
+            node = await self._failed_node(key)
+            await self._store.compare_and_delete(key, prev_index=node.modified_index)
+        except KeyNotFound, CompareFailed:
+            raise KeyError(key) from None
+
+    async def _failed_node(self, key: str) -> KeyNode:
+        if self._is_job_key(key):
+            node = (await self._store.get(key, quorum=True)).node
+            if not node.dir and _record_of(node).failed:
+                return node
         raise KeyError(key)
 
     def _is_job_key(self, key: str) -> bool:

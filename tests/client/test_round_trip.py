@@ -27,7 +27,7 @@ from pydantic import (
     field_serializer,
 )
 
-from kvraft.client.value_codec import JSON, Codec
+from kvraft.client.value_codec import JSON, Codec, describe_exception
 from kvraft.testing.fakekeys import FakeKeys
 
 
@@ -181,3 +181,12 @@ async def test_mappings_and_queues_write_nothing() -> None:
     with pytest.raises(ValueError, match="dry_run"):
         await keys.queue("jobs", codec=codec).put(value)
     assert keys.keys() == []
+
+
+def test_description_of_an_invalid_model_names_the_field_and_quotes_no_secret():
+    database = create_model("Database", password=SecretStr, port=int)
+    with pytest.raises(ValueError, match="hunter2") as raised:
+        database.model_validate_json('{"password": "hunter2"}')
+    text = describe_exception(raised.value)
+    assert "port\n  Field required" in text
+    assert "hunter2" not in text

@@ -440,9 +440,21 @@ def test_workers_drain_a_full_quota_while_producers_stay_stopped(kvraft_cluster)
         raise ValueError
     with pytest.raises(kvraft.QuotaExceeded):
         queue.put("x")
-    assert [job.error for job in queue.failed()] == [ERROR_NOT_STORED]
-    for _ in range(count - 1):
+    (failed,) = queue.failed()
+    assert failed.error == ERROR_NOT_STORED
+    queue.requeue(failed.key)
+    for _ in range(count):
         with queue.take():
             pass
     queue.put("x")
     assert queue.stats().waiting == 1
+
+
+@VIRTUAL
+async def test_claims_that_a_copy_has_made_permanent_hold_no_job():
+    keys = FakeKeys()
+    await keys.set("/q/jobs/a", JobRecord('"running"', 1, claim="c").text())
+    await keys.set("/q/jobs/b", JobRecord('"delayed"').text())
+    for name in "bc":
+        await keys.set(f"/q/claims/{name}", "")
+    assert await drain(keys.queue("q")) == ["running", "delayed"]
