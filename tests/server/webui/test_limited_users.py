@@ -24,19 +24,21 @@ def change_v2_auth(url, path, **fields):
 
 @pytest.fixture(params=LINKS)
 def api(request, cluster):
-    """An API with auth, where alice may read only DIRECTORY."""
+    """An API with auth, where alice may read only DIRECTORY, and bob nothing."""
     (url,) = cluster.urls
     for key in (f"{DIRECTORY}a", "vault/token"):
         cluster.client().set(f"/{key}", "1")
         put(url, key, "1")
     if request.param == "v3":
         add_v3_users(url)
+        call(url, "v3/auth/user/add", name="bob", password="pw")
         call(url, "v3/auth/enable")
         return "v3"
     change_v2_auth(url, "users/root", user="root", password="pw")
     permissions = {"kv": {"read": [f"/{DIRECTORY}*"], "write": []}}
     change_v2_auth(url, "roles/shop", role="shop", permissions=permissions)
     change_v2_auth(url, "users/alice", user="alice", password="pw", roles=["shop"])
+    change_v2_auth(url, "users/bob", user="bob", password="pw")
     change_v2_auth(url, "enable")
     return "v2"
 
@@ -53,11 +55,6 @@ def open_as(browser, cluster, api, user, path):
     log_in(browser, user)
 
 
-def switch_user(browser, api, user):
-    browser.run(f"import('/ui/dialog.js').then(({{ login }}) => void login('{api}'))")
-    log_in(browser, user)
-
-
 def test_a_user_who_may_not_list_the_root_can_type_a_path(browser, cluster, api):
     open_as(browser, cluster, api, "alice", "")
     fill(browser, "#notice input", DIRECTORY.removesuffix("/"))
@@ -67,12 +64,13 @@ def test_a_user_who_may_not_list_the_root_can_type_a_path(browser, cluster, api)
 
 
 def test_another_user_inherits_no_search_text_and_no_forbidden_path(browser, cluster, api):
-    open_as(browser, cluster, api, "root", "vault/token")
+    open_as(browser, cluster, api, "alice", f"{DIRECTORY}a")
     shows(browser, "#value", "1")
-    fill(browser, "#search input", "token")
-    switch_user(browser, api, "alice")
+    fill(browser, "#search input", "shop")
+    press(browser, "Log in to see all keys")
+    log_in(browser, "bob")
     holds(browser, f"location.hash === '#{LINKS[api]}' && {SEARCH} === ''")
-    holds(browser, "!/vault|token/.test(document.documentElement.outerHTML)")
+    holds(browser, "!/shop/.test(document.documentElement.outerHTML)")
 
 
 def test_a_login_after_a_denial_opens_the_denied_key_and_keeps_the_focus(browser, cluster, api):
