@@ -24,6 +24,7 @@ from kvraft.lib.system import loops
 from kvraft.server.v3.call import Call, Method, untyped
 from kvraft.server.v3.member_backend import MemberBackend
 from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
+from kvraft.server.webui.search import with_sharp_s
 lazy from kvraft.core.mvcc.keyspace import KeySpace
 
 # A listing ends once it exceeds this size, which leaves room for MAX_NAMES rows of 160 bytes.
@@ -55,6 +56,7 @@ class NamesRequest(NamedTuple):
     in_values: bool = False
     limit: int = 0
     lease: int = 0  # lists the keys of this lease instead
+    deleted: bool = False  # lists `[key]` for each deleted key whose name matches `text` instead
 
 
 class LeasesRequest(NamedTuple):
@@ -130,9 +132,40 @@ def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> S
         yield
 
 
+class _ByteSearch(TextSearch):
+    """A v3 text can have any bytes, also a part of a letter, which folding would change."""
+
+    def __init__(self, text: bytes) -> None:
+        super().__init__(with_sharp_s(text))
+        self._exact = None if text.isascii() else re.compile(re.escape(text))
+
+    def matches(self, piece: bytes) -> bool:
+        return super().matches(piece) or bool(self._exact and self._exact.search(piece))
+
+
+def _deleted_matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
+    """List the deleted keys whose last value has not been compacted."""
+    search = _ByteSearch(request.text)
+    for page, low, high in keyspace.index.spans(request.prefix, prefix_end(request.prefix), BATCH):
+        stored = page.versions[low:high] if page.live < len(page.keys) else []
+        for last in [versions[-1] for versions in stored if isinstance(versions, list)]:
+            if last.version or last.mod_revision <= keyspace.compacted:
+                continue
+            for piece in search.pieces(last.key):
+                if listing.meter.spend(1 + len(piece) // SCANNED_BYTES_PER_US):
+                    yield
+                if search.matches(piece):
+                    listing.rows.append([last.key.decode("latin-1")])
+                    break
+        if not listing.flush():
+            return
+        if listing.meter.spend(5 + len(stored) // 10):
+            yield
+
+
 def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
     prefix, revision = request.prefix, keyspace.revision
-    search = TextSearch(request.text)
+    search = _ByteSearch(request.text)
     for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
         for record in page.records(low, high, revision):
             value = record.value if request.in_values else b""
@@ -330,7 +363,7 @@ async def _names(request: NamesRequest, call: Call) -> list[bytes]:
     limit = request.limit if 0 < request.limit < MAX_NAMES else MAX_NAMES
     if request.lease:
         return await call.backend.run(_read(call, None, limit, _attached, call, request.lease))
-    scan = _matches if request.text else _children
+    scan = _deleted_matches if request.deleted else _matches if request.text else _children
     return await call.backend.run(_read(call, request.prefix, limit, scan, request))
 
 

@@ -44,3 +44,40 @@ def test_a_dotted_capital_i_matches_a_plain_i(text):
     assert all(
         search.matches(name.encode()) for name in ("İstanbul", "İstanbul".lower(), "istanbul")
     )
+
+
+def found_v3(url, text, **request):
+    return [row[0] for row in call(url, "v3readonly/ui/names", text=b64(text), **request)["names"]]
+
+
+@with_v3
+def test_a_double_s_matches_a_sharp_s(cluster):
+    (url,) = cluster.urls
+    for key in ("Strasse", "Straße", "Strase"):
+        cluster.shared_client.set(f"/{key}", "")
+        put(url, key, "")
+    with urlopen(f"{url}/ui/names/?text=STRASSE") as response:
+        assert json.load(response)["count"] == 2
+    assert len(found_v3(url, "STRASSE")) == 2
+
+
+@with_v3
+def test_v3_bytes_match_within_a_letter(cluster):
+    (url,) = cluster.urls
+    put(url, b"\xc3\x9c\xff", "")
+    put(url, b"\xc3\xbc\xff", "")
+    assert found_v3(url, b"\x9c\xff") == ["\xc3\x9c\xff"]
+
+
+@with_v3
+def test_deleted_v3_keys_are_found_until_their_values_are_compacted(cluster):
+    (url,) = cluster.urls
+    revisions = {}
+    for key in ("d/key-1", "d/key-2", "d/key-again", "d/other", "e/key"):
+        put(url, key, "key")
+        revisions[key] = call(url, "v3/kv/deleterange", key=b64(key))["header"]["revision"]
+    put(url, "d/key-again", "")
+    assert found_v3(url, "KEY", prefix=b64("d/"), deleted=True) == ["d/key-1", "d/key-2"]
+    assert found_v3(url, "KEY", deleted=True, limit=1) == ["d/key-1"]
+    call(url, "v3/kv/compaction", revision=revisions["d/key-1"])
+    assert found_v3(url, "KEY", deleted=True) == ["d/key-2", "e/key"]
