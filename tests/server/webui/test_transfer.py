@@ -257,7 +257,7 @@ def test_cancel_stops_a_rename_until_it_deletes(page, cluster, method, notice, d
 
 def test_a_rename_that_fails_reports_what_it_has_written(page, cluster):
     plan_rename(page, cluster.client(), {"/app/a": "1", "/app/b": "2"}, "/new")
-    page.route("**/keys/new/a?*", lambda route: route.fulfill(status=507, body="no space left"))
+    page.route("**/keys/new/b?*", lambda route: route.fulfill(status=507, body="no space left"))
     click(page, "Write")
     text = "Stopped: 1 key and 1 directory written, 0 keys deleted. no space left"
     expect(page.get_by_role("alert")).to_have_text(text)

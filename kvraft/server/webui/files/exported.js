@@ -135,11 +135,12 @@ function parsed(source, number) {
   }
 }
 
-function node({ key, dir, value, ttl }, number) {
+function node({ key, dir, value, ttl, created_index }, number) {
   const isValue = typeof value === "string";
   const isLifetime = ttl === undefined || Number.isInteger(ttl);
   if (!isKey(key) || (dir !== true && !isValue) || !isLifetime) {
     throw new Error(`Line ${number} of the file is not a valid key record. Export it again.`);
   }
-  return dir === true ? { key, dir, ttl } : { key, value, ttl };
+  const createdIndex = Number.isInteger(created_index) ? created_index : 0;
+  return dir === true ? { key, dir, ttl } : { key, value, ttl, createdIndex };
 }

@@ -6,7 +6,7 @@ import { isText, parseJson } from "./bytes.js";
 import { showDialog } from "./dialog.js";
 import { checkbox, count, field, h, inOrder, number, saveAs, strong } from "./dom.js";
 import { decode, encode } from "./exported.js";
-import { cleanKey, isBelow, isDirectory, nameOf, pathOf } from "./paths.js";
+import { cleanKey, isBelow, isDirectory, nameOf, parentOf, pathOf } from "./paths.js";
 import { flatten, keyUrl, read, remove, replace, search, unlessMissing } from "./v2.js";
 import { preview } from "./values.js";
 
@@ -263,8 +263,16 @@ async function writeAll(changes, moves, job) {
   replacingOriginals.sort((a, b) => a.key.length - b.key.length);
 
   for (const change of directories) await put(change);
-  await each(independent, put);
+  await each(inCreationOrder(independent), put);
   for (const change of replacingOriginals) await put(change);
+}
+
+/** One sequence for each directory, since a work queue's order is its keys' `createdIndex`. */
+function inCreationOrder(changes) {
+  const sorted = changes.toSorted((a, b) => a.node.createdIndex - b.node.createdIndex);
+  return [
+    ...Map.groupBy(sorted, ({ node, key }) => (node.createdIndex ? parentOf(key) : key)).values(),
+  ];
 }
 
 /** Delete the unchanged originals that have a copy. Once begun, this ignores Cancel. */
@@ -283,7 +291,10 @@ async function removeAll(moves, job) {
     (isDeleted ? job.deleted : job.left).push(node);
   };
   const keys = moves.filter(({ node }) => !node.dir);
-  await each(keys, drop);
+  await each(
+    keys.map((move) => [move]),
+    drop,
+  );
   for (const move of moves.filter(({ node }) => node.dir).reverse()) await drop(move);
 }
 
@@ -298,14 +309,19 @@ async function unlessConflict(change) {
   }
 }
 
-/** Run `act` on several items at a time. After an error, finish only those in progress. */
-async function each(list, act) {
-  const waiting = list.toReversed();
+/**
+ * Run `act` on the items of each sequence in order, and on several sequences at a time. After an
+ * error, finish only the items in progress.
+ */
+async function each(sequences, act) {
+  const waiting = sequences.toReversed();
+  let hasFailed = false;
   const work = async () => {
     try {
-      while (waiting.length) await act(waiting.pop());
-    } finally {
-      waiting.length = 0;
+      while (waiting.length) for (const item of waiting.pop()) if (!hasFailed) await act(item);
+    } catch (error) {
+      hasFailed = true;
+      throw error;
     }
   };
   const workers = Array.from({ length: WRITERS }, work);
