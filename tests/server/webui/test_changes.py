@@ -96,8 +96,11 @@ def test_missed_changes_have_no_time_and_lost_ones_leave_a_gap(page, cluster, ou
 
 
 @pytest.mark.parametrize("api", ["v2", "v3"])
+@pytest.mark.parametrize("size", [1, 2], ids=["same-id", "other-id"])
 @with_v3
-def test_the_history_of_another_cluster_replaces_the_list(page, cluster, outage, request, api):
+def test_the_history_of_another_cluster_replaces_the_list(
+    page, cluster, outage, request, api, size
+):
     link, write = writer(cluster, api)
     write("a", "discarded-1")
     write("a", "discarded-2")
@@ -107,8 +110,8 @@ def test_the_history_of_another_cluster_replaces_the_list(page, cluster, outage,
 
     with outage():
         cluster.close()
-        ports = (urlsplit(cluster.urls[0]).port, 0)  # a second member gives it another ID
-        other = Cluster(2, ports=ports, tick_ms=100, ui="edit", enable_v3=True)
+        ports = (urlsplit(cluster.urls[0]).port, 0)[:size]
+        other = Cluster(size, ports=ports, tick_ms=100, ui="edit", enable_v3=True)
         request.addfinalizer(other.close)
         _, write = writer(other, api)
         for key in "bcda":  # beyond the index of the old cluster

@@ -4,7 +4,7 @@
 
 import { follow } from "./stream.js";
 
-const MAX_EVENTS = 1000; // as many as the server keeps
+const MAX_EVENTS = 2000; // the server's history, and as many that follow while a tab handles it
 
 const feeds = new Map(); // API and credentials -> Feed
 

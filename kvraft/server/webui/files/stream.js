@@ -13,6 +13,7 @@ const RETRY_MS = 1000; // when the member is unreachable
 const MAX_BACKOFF_MS = 16000; // when more happens than a browser can follow
 const STABLE_MS = 10000; // a stream that lasts this long resets the backoff
 const RECENT_REVISIONS = 100n; // that a v3 stream starts with
+const OVERLAP = 100; // indexes that a reopened stream repeats; a single one often matches by chance
 const HISTORY_CLEARED = 401; // v2's error code
 const COMPACTED = 11; // v3's
 const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
@@ -24,19 +25,15 @@ const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
  * responds. Aborting `attempt` reopens the stream, unless `signal` is aborted too.
  */
 export async function follow(api, user, listener, signal) {
-  const cursor = { next: null, cluster: null }; // the index of the next event, and whose it is
+  const cursor = new Cursor(listener);
   let backoffMs = RETRY_MS;
   while (!signal.aborted) {
-    const openedAt = Date.now();
+    const [openedAt, gaps] = [Date.now(), cursor.gaps];
     let waitMs = PAUSE_MS;
     listener.attempt = new AbortController();
     const options = { user, signal: listener.attempt.signal };
     try {
-      if (await (api === "v3" ? watchV3 : watchV2)(cursor, listener, options)) {
-        listener.missed();
-        waitMs = backoffMs;
-        backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS);
-      }
+      await (api === "v3" ? watchV3 : watchV2)(cursor, listener, options);
     } catch (error) {
       if (options.signal.aborted) continue;
       if (error.needsLogin) return listener.denied();
@@ -47,78 +44,128 @@ export async function follow(api, user, listener, signal) {
         waitMs = RETRY_MS;
       }
     }
+    listener.attempt.abort(); // a response that was left early would keep its connection
     if (Date.now() - openedAt > STABLE_MS) backoffMs = RETRY_MS;
+    else if (cursor.gaps > gaps) {
+      waitMs = backoffMs;
+      backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS);
+    }
     await sleep(waitMs);
   }
 }
 
 class OtherCluster extends Error {}
 
-/** A restored cluster has a new ID, and may use the same indexes for other changes. */
-function checkCluster(cursor, id) {
-  cursor.cluster ??= id;
-  if (cursor.cluster !== id) throw new OtherCluster();
+/**
+ * The position in a store's history, across streams. A restored cluster has a new ID, but a member
+ * that restarts with an empty store does not. So each stream repeats the end of the previous one,
+ * and must agree with it.
+ */
+class Cursor {
+  gaps = 0; // how many have been reported
+  #listener;
+  #cluster = null;
+  #firstIndex = null; // of the store, when the first stream was opened
+  #next = null; // the index of the first event that is not delivered yet
+  #delivered = new Map(); // the last event at each of the last OVERLAP indexes
+  #hasGap = false;
+
+  constructor(listener) {
+    this.#listener = listener;
+  }
+
+  /** The index at which the next stream starts; null if there is none yet. */
+  get start() {
+    return this.#delivered.keys().next().value ?? this.#next;
+  }
+
+  /** Give up the events before an index. Unless the next stream overlaps, that leaves a gap. */
+  skipTo(start) {
+    const needsEvents = this.#delivered.size > 0 || start > (this.#firstIndex ?? Infinity);
+    for (const index of this.#delivered.keys()) if (index < start) this.#delivered.delete(index);
+    if (this.#delivered.size) return;
+    this.#hasGap ||= needsEvents;
+    this.#next = start;
+  }
+
+  /** A stream is opened at a store that has this cluster ID and index. */
+  open(cluster, index) {
+    this.#cluster ??= cluster;
+    this.#firstIndex ??= index;
+    if (cluster !== this.#cluster || this.#next > Number(index) + 1) throw new OtherCluster();
+    if (!this.#hasGap) return;
+    this.#hasGap = false;
+    this.gaps++;
+    this.#listener.missed();
+  }
+
+  /** Pass on the events that are new. A batch has all events of its indexes. */
+  deliver(events) {
+    const fresh = events.filter(({ node }) => node.modifiedIndex >= this.#next);
+    for (const [index, event] of new Map(events.map((one) => [one.node.modifiedIndex, one]))) {
+      if (index >= this.#next) this.#delivered.set(index, event);
+      else if (!isSame(event, this.#delivered.get(index) ?? event)) throw new OtherCluster();
+      if (this.#delivered.size > OVERLAP) this.#delivered.delete(this.start);
+    }
+    if (!fresh.length) return;
+    const last = fresh.at(-1).node.modifiedIndex;
+    this.#next = typeof last === "bigint" ? last + 1n : last + 1;
+    this.#listener.events(fresh);
+  }
 }
 
-/** Follow one response. Returns true if events were lost. */
+const isSame = (a, b) =>
+  a.action === b.action && a.path === b.path && a.node.value === b.node.value;
+
+/**
+ * Open a stream at the cursor, or else as early as the history allows. Each write moves the
+ * history's oldest index, so each attempt leaves a wider margin than the last.
+ */
+async function openV2(cursor, options) {
+  for (let margin = 0; ; margin = 2 * margin + 4) {
+    const url = `/v2/keys/?wait=true&recursive=true&stream=true&waitIndex=${cursor.start ?? 1}`;
+    try {
+      return await request("GET", url, options);
+    } catch (error) {
+      if (error.code !== HISTORY_CLEARED) throw error;
+      const oldest = Number(/\[(\d+)\//.exec(error.reason)[1]); // the reason has [oldest/requested]
+      cursor.skipTo(Math.min(oldest + margin, error.index + 1));
+    }
+  }
+}
+
+/** Follow one response. */
 async function watchV2(cursor, listener, options) {
-  let response;
-  try {
-    response = await request(
-      "GET",
-      `/v2/keys/?wait=true&recursive=true&stream=true&waitIndex=${cursor.next ?? 1}`,
-      options,
-    );
-  } catch (error) {
-    if (error.code !== HISTORY_CLEARED) throw error;
-    const isFirst = cursor.next === null;
-    const oldest = /\[(\d+)\//.exec(error.reason)?.[1]; // the reason has [oldest/requested]
-    cursor.next = Number((isFirst && oldest) || error.index + 1);
-    return !isFirst;
-  }
-  checkCluster(cursor, response.headers.get("X-Etcd-Cluster-Id"));
+  const response = await openV2(cursor, options);
   const index = Number(response.headers.get("X-Etcd-Index"));
+  cursor.open(response.headers.get("X-Etcd-Cluster-Id"), index);
   listener.connected(true);
-  if (cursor.next > index + 1) {
-    response.body.cancel(); // the member has restarted with an empty store
-    cursor.next = index + 1;
-    return true;
-  }
   for await (const events of jsonLines(response)) {
-    cursor.next = events.at(-1).node.modifiedIndex + 1;
-    listener.events(
+    cursor.deliver(
       events.map(({ action, node, prevNode }) => {
         const path = pathOf(node.key, DELETIONS.has(action) ? prevNode?.dir : node.dir);
         return makeEvent(action, path, node, prevNode, index);
       }),
     );
   }
-  return false;
 }
 
 async function watchV3(cursor, listener, options) {
   const { header } = await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options);
-  checkCluster(cursor, header.cluster_id);
   const index = BigInt(header.revision);
-  const isFirst = cursor.next === null;
-  cursor.next ??= index > RECENT_REVISIONS ? index - RECENT_REVISIONS : 1n;
-  if (cursor.next > index + 1n) {
-    cursor.next = index + 1n; // the member has restarted with an empty store
-    return true;
-  }
+  if (cursor.start === null)
+    cursor.skipTo(index > RECENT_REVISIONS ? index - RECENT_REVISIONS : 1n);
+  cursor.open(header.cluster_id, index);
   const create_request = {
     key: btoa("\0"),
     range_end: btoa("\0"),
-    start_revision: cursor.next,
+    start_revision: cursor.start,
     prev_kv: true,
   };
   for await (const lines of jsonLines(await v3.send("watch", { create_request }, options))) {
     for (const { result } of lines) {
-      if (!result) return false; // an error; the next request reports it if it lasts
-      if (result.compact_revision) {
-        cursor.next = BigInt(result.compact_revision);
-        return !isFirst || cursor.next > index + 1n;
-      }
+      if (!result) return; // an error; the next request reports it if it lasts
+      if (result.compact_revision) return cursor.skipTo(BigInt(result.compact_revision));
       if (result.canceled) {
         throw new ApiError(
           400,
@@ -129,8 +176,7 @@ async function watchV3(cursor, listener, options) {
       }
       if (result.created) listener.connected(true);
       if (!result.events) continue;
-      cursor.next = BigInt(result.events.at(-1).kv.mod_revision) + 1n;
-      listener.events(
+      cursor.deliver(
         result.events.map(({ type, kv, prev_kv }) => {
           const putAction = kv.version === "1" ? "create" : "update";
           const action = type === "DELETE" ? "delete" : putAction;
@@ -146,7 +192,6 @@ async function watchV3(cursor, listener, options) {
       );
     }
   }
-  return false;
 }
 
 /** `openedIndex` is the store's index when the stream was opened. */
