@@ -3,7 +3,7 @@
 import { utf8Bytes } from "./api.js";
 import { isText } from "./bytes.js";
 import { confirmRisk, withLogin } from "./dialog.js";
-import { buttonRow, h, hint, strong, submitOnCtrlEnter } from "./dom.js";
+import { buttonRow, h, hint, render, strong, submitOnCtrlEnter } from "./dom.js";
 import { commonEnds, formatJson } from "./values.js";
 
 const MAX_RETRIES = 5; // each needs another refresh within one round trip
@@ -169,9 +169,9 @@ export class Editor {
     await this.reload();
   }
 
+  /** This runs for each write and each poll of a TTL, so it updates the panel in place. */
   #showConflict() {
-    // A directory has no value.
-    const theirs = this.#current?.value === undefined ? null : this.#current;
+    const theirs = this.#current;
     const takeTheirs = () => {
       this.#area.value = theirs.value;
       if (!this.isEditable) this.onEnd();
@@ -198,14 +198,14 @@ export class Editor {
       theirs && resolveButton("Take theirs", takeTheirs),
     ];
     this.#isConflict = true;
-    this.#status.replaceChildren(explanation, buttonRow(choices));
+    render(this.#status, explanation, buttonRow(choices));
     this.#compare();
   }
 
   /** Show both texts while they are in conflict, and update them when one changes. */
   #compare() {
-    const hasBoth = this.#isConflict && this.#current?.value !== undefined;
-    this.#sides.replaceChildren(...(hasBoth ? difference(this.#current.value, this.#text) : []));
+    const hasBoth = this.#isConflict && this.#current !== null;
+    render(this.#sides, hasBoth && difference(this.#current.value, this.#text));
   }
 }
 
