@@ -5,13 +5,13 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from types import SimpleNamespace
 
 import pytest
 
 from kvraft.client.loopthread import Portal
 from kvraft.testing import Cluster
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
+from tests.server.webui.busy import steady_writer
 from tests.server.webui.webdriver import firefox
 from tests.support.relay import Relay
 
@@ -68,6 +68,28 @@ def page(context, cluster) -> Iterator[object]:
     assert not errors
 
 
+class Chromium:
+    """A Playwright page with the methods of `webdriver.Browser`."""
+
+    def __init__(self, page) -> None:
+        self._page = page
+
+    def visit(self, url):
+        visit(self._page, url)
+
+    def run(self, script, *args):
+        return self._page.evaluate(f"(args) => (function () {{ {script} }})(...args)", list(args))
+
+    def wait_for(self, xpath):
+        self._page.locator(f"xpath={xpath}").first.wait_for(state="attached")
+
+    def click(self, xpath):
+        self._page.locator(f"xpath={xpath}").first.click()
+
+    def type(self, xpath, text):
+        self._page.locator(f"xpath={xpath}").first.press_sequentially(text)
+
+
 @pytest.fixture(
     params=["chromium", pytest.param("firefox", marks=[pytest.mark.slow, pytest.mark.linux])]
 )
@@ -80,12 +102,19 @@ def browser(request, context, tmp_path):
             yield tab
         return
     with context.new_page() as page:
-        yield SimpleNamespace(
-            visit=lambda url: visit(page, url),
-            run=lambda script, *args: page.evaluate(
-                f"(args) => (function () {{ {script} }})(...args)", args
-            ),
-        )
+        errors = []
+        page.on("pageerror", errors.append)
+        yield Chromium(page)
+    assert not errors
+
+
+@pytest.fixture
+def busy(cluster, request) -> Iterator[None]:
+    """Another client keeps writing a key in each API that the cluster serves."""
+    parameters = getattr(request.node, "callspec", None)
+    settings = parameters.params.get("cluster", {}) if parameters else {}
+    with steady_writer(cluster, has_v3=settings.get("enable_v3", False)):
+        yield
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ def test_ttl_can_be_changed_and_removed(page, cluster):
         choose_action(page, "TTL")
         page.get_by_label("TTL in seconds").fill("9999999999999999999999")
         click(page, "Change")
-        expect(page.get_by_role("dialog")).to_contain_text("is not a number")
+        expect(page.get_by_role("dialog")).to_contain_text("The TTL is too long")
         page.get_by_label("TTL in seconds").fill("5000")
         click(page, "Change")
         expect(page.locator("#ttl")).to_contain_text("expires in 4,9")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.server.webui.busy import BUSY_KEY
 from tests.server.webui.conftest import (
     choose_action,
     click,
@@ -15,7 +16,7 @@ from tests.server.webui.conftest import (
 )
 from tests.server.webui.demo import put
 
-pytestmark = pytest.mark.chromium
+pytestmark = [pytest.mark.chromium, pytest.mark.usefixtures("busy")]
 expect = pytest.importorskip("playwright.sync_api").expect
 
 
@@ -90,7 +91,7 @@ def test_restoring_an_expired_key_warns_that_it_becomes_permanent(page, cluster)
     click(page, "Restore")
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("never expires")
-    assert values(client) == {}
+    assert list(values(client)) == [f"/{BUSY_KEY}"]
     dialog.get_by_role("button", name="Restore").click()
     expect(page.locator("#value")).to_have_text("1")
 
@@ -103,7 +104,7 @@ def test_deleted_hidden_keys_and_search_results_leave_the_tree(page, cluster):
     open_key(page, "_hidden")
     choose_action(page, "Delete")
     click(page, "Delete")
-    expect(page.locator("#tree .name")).to_have_text(["d/", "found"])
+    expect(page.locator("#tree .name")).to_have_text(["d/", "found", BUSY_KEY])
     page.get_by_label("Search all names").fill("found")
     expect(page.locator("#found")).to_have_text("2 found")
     client.delete("/d", recursive=True)
@@ -113,11 +114,11 @@ def test_deleted_hidden_keys_and_search_results_leave_the_tree(page, cluster):
 
 def test_changes_appear_after_a_watch_was_dropped_silently(page, cluster, outage):
     client = cluster.client()
-    client.set("/a", "1")
-    open_key(page, "a")
+    client.set("/d/a", "1")
+    open_key(page, "d/", "a")
     expect(page.locator("#changes .badge")).to_have_count(1)
     with outage(silent=True):
-        client.set("/a", "2")
-    client.set("/a", "3")
+        client.set("/d/a", "2")
+    client.set("/d/a", "3")
     expect(page.locator("#changes .badge")).to_have_count(3)
     expect(page.locator("#value")).to_have_text("3")

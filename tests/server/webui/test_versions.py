@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.server.webui.conftest import click, go_to, values, with_v3
+from tests.server.webui.conftest import click, go_to, with_v3
 from tests.server.webui.demo import b64, call, put
 
-pytestmark = pytest.mark.chromium
+pytestmark = [pytest.mark.chromium, pytest.mark.usefixtures("busy")]
 expect = pytest.importorskip("playwright.sync_api").expect
 
 WRITE_WHILE_BLOCKED = """(writes) => {
@@ -51,7 +51,7 @@ def test_a_failed_restore_shows_its_error(page, cluster):
     page.route("**/v2/keys/a?prevIndex=*", lambda route: route.abort())
     click(page, "Restore")
     expect(version(page, "1").get_by_role("alert")).to_contain_text("Cannot reach the member.")
-    assert values(client) == {"/a": "2"}
+    assert client.get("/a").node.value == "2"
 
 
 @with_v3
@@ -85,7 +85,8 @@ def test_a_compaction_ends_the_open_list_with_its_line(page, cluster):
         put(url, "other", "")
     go_to(page, "!v3:a")
     page.get_by_text("Earlier values (19+)").click()
-    call(url, "v3/kv/compaction", revision=25)
+    (record,) = call(url, "v3/kv/range", key=b64("a"))["kvs"]
+    call(url, "v3/kv/compaction", revision=record["mod_revision"])
     click(page, "Show older values")
     expect(page.locator("details")).to_contain_text("A compaction has discarded older values.")
     expect(page.locator("details li")).to_have_count(19)

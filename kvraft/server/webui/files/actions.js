@@ -6,7 +6,7 @@ import { secondsLeft } from "./api.js";
 import { isText } from "./bytes.js";
 import { copyText, shellCommands } from "./commands.js";
 import { chooseFile, showDialog } from "./dialog.js";
-import { canEdit, count, field, h } from "./dom.js";
+import { canEdit, count, field, h, inOrder, render } from "./dom.js";
 import { changeKey } from "./editor.js";
 import { cleanKey, isDirectory } from "./paths.js";
 import { exportKey, importFile, renameKey } from "./transfer.js";
@@ -40,13 +40,30 @@ function ttlField(label, value) {
   return field(`${label} (empty: no expiry)`, "ttl", { ...rules, value });
 }
 
+/** The key that a typed name stands for: v2 resolves `..`, and v3 resolves `\xNN`. */
+function nameNote(space, directory, name) {
+  const path = space.cleanPath(directory + name);
+  const isV3 = space.api === "v3";
+  return [
+    "Creates ",
+    h("code", null, inOrder(isV3 ? path.replaceAll("\\x5c", "\\") : path)),
+    isV3 &&
+      name.includes("\\x") &&
+      h("small", null, "\\xNN is one byte. Type \\x5c for a backslash."),
+  ];
+}
+
 export function createKey(space, directory) {
   const hint =
     space.api === "v2"
       ? "End the name with a slash to create an empty directory."
       : "A key with a TTL gets a lease of its own.";
+  const outcome = h("p", { class: "hint outcome", "aria-live": "polite" });
+  const oninput = ({ target }) =>
+    render(outcome, target.value && nameNote(space, directory, target.value));
   const content = [
-    field(`Name in ${displayName(space, directory)}`, "name", { required: true }),
+    field(`Name in ${displayName(space, directory)}`, "name", { required: true, oninput }),
+    outcome,
     h("label", null, "Value", h("textarea", { name: "value", rows: 4 })),
     ttlField("TTL in seconds"),
     h("p", { class: "hint" }, hint),
@@ -77,6 +94,15 @@ function changeTtl(space, path, node) {
   );
 }
 
+function undoNote(space, path, node) {
+  if (space.api === "v3") {
+    return "Until the next compaction, you can search for a deleted key and restore its value.";
+  }
+  return isDirectory(path) || !isText(node.value)
+    ? "This cannot be undone."
+    : "You can restore the value from Earlier values while this key stays open.";
+}
+
 /** After a concurrent write, this shows what would be deleted now, and asks again. */
 async function deleteKey(space, path, node, warning) {
   const base = isDirectory(path) ? await space.summarize(path) : node;
@@ -93,7 +119,7 @@ async function deleteKey(space, path, node, warning) {
       return signal.aborted ? null : { current };
     }
   };
-  const content = [warning, h("p", null, "This cannot be undone.")];
+  const content = [warning, h("p", null, undoNote(space, path, node))];
   const result = await showDialog(title, content, "Delete", { act, danger: true });
   const current = result?.current;
   if (!current) return result;

@@ -2,10 +2,10 @@
 // and where it has a gap.
 
 import { badge, button, count, h, hint, render, shortened, throttle } from "./dom.js";
-import { isDirectory } from "./paths.js";
-import { preview } from "./values.js";
+import { deletes, isDirectory, isHidden } from "./paths.js";
+import { contains, preview } from "./values.js";
 
-const MAX_EVENTS = 1000; // as many as the server keeps
+const MAX_EVENTS = 2000; // in a log: the server's history after a gap, and as many before it
 const FIRST_ROWS = 200; // drawn until the user asks for the rest
 const DRAW_MS = 250;
 const GAP = {}; // among the events, stands for those that were missed
@@ -18,10 +18,37 @@ const LABELS = {
   compareAndDelete: "deleted",
 };
 
+/** The last events that concern a directory. A log never changes, so a pause can keep it. */
+class Log {
+  /** `start` is the index from which on no event has been dropped. */
+  constructor(directory, events = [], start = undefined) {
+    const own = events.filter(
+      (event) => event === GAP || event.path.startsWith(directory) || deletes(event, directory),
+    );
+    this.directory = directory;
+    this.events = own.slice(-MAX_EVENTS);
+    this.start = own.length > MAX_EVENTS ? firstIndex(this.events) : (start ?? firstIndex(events));
+  }
+
+  with(events) {
+    return new Log(this.directory, this.events.concat(events), this.start);
+  }
+}
+
+const firstIndex = (events) => events.find((event) => event !== GAP)?.node.modifiedIndex;
+
+// The open directory has a log of its own, or the writes of other keys would soon empty its list.
+const emptyLogs = (directory) => ({ all: new Log(""), open: new Log(directory) });
+
+function withOpen({ all, open }, directory) {
+  const { events, start } = directory.startsWith(open.directory) ? open : all;
+  return { all, open: new Log(directory, events, start) };
+}
+
 export class Changes {
-  #events = [];
-  #paused = null; // the events that are shown during a pause
-  #directory = null;
+  #logs = emptyLogs("");
+  #paused = null; // the logs that are shown during a pause
+  #isShown = false;
   #indexName;
   #maxRows;
   #isDenied = false;
@@ -47,7 +74,11 @@ export class Changes {
 
   /** Show the changes in one directory, or none if it is null. */
   show(directory, label, indexName) {
-    this.#directory = directory;
+    this.#isShown = directory !== null;
+    if (this.#isShown) {
+      this.#logs = withOpen(this.#logs, directory);
+      this.#paused &&= withOpen(this.#paused, directory);
+    }
     this.#indexName = indexName;
     this.#maxRows = FIRST_ROWS;
     this.title.textContent = `Changes in ${label}`;
@@ -55,8 +86,8 @@ export class Changes {
   }
 
   clear() {
-    this.#events = [];
-    this.#paused &&= [];
+    this.#logs = emptyLogs(this.#logs.open.directory);
+    this.#paused &&= this.#logs;
     this.#draw();
   }
 
@@ -72,24 +103,43 @@ export class Changes {
   }
 
   apply(events) {
-    this.#events = this.#events.concat(events).slice(-MAX_EVENTS);
+    this.#logs = { all: this.#logs.all.with(events), open: this.#logs.open.with(events) };
     if (!this.#paused) this.#drawSoon();
   }
 
-  /** All known events of a key. */
-  history(path) {
-    return this.#events.filter((event) => event.path === path);
+  /** The known events of the open directory. */
+  history() {
+    return this.#logs.open.events.filter((event) => event !== GAP);
+  }
+
+  /** The keys that the known events have deleted, and of which they have a value. */
+  deletedKeys() {
+    const { all } = this.#logs;
+    const [existing, deleted] = [new Set(), new Set()];
+    const older = this.history().filter(({ node }) => node.modifiedIndex < all.start);
+    for (const event of [...older, ...all.events]) {
+      if (event === GAP) continue;
+      if (!isDirectory(event.path)) {
+        existing.add(event.path);
+        deleted.delete(event.path);
+      }
+      if (!event.isDeletion) continue;
+      for (const path of isDirectory(event.path) ? existing : [event.path]) {
+        if (deletes(event, path)) deleted.add(path);
+      }
+    }
+    return [...deleted];
   }
 
   #togglePause() {
-    this.#paused = this.#paused ? null : this.#events;
+    this.#paused = this.#paused ? null : this.#logs;
     this.pause.setAttribute("aria-pressed", String(this.#paused !== null));
     this.pause.textContent = this.#paused ? "Resume" : "Pause";
     this.#draw();
   }
 
   #draw() {
-    const [rows, end] = this.#directory === null ? [] : this.#content();
+    const [rows, end] = this.#isShown ? this.#content() : [];
     render(this.list, rows, h("li", { class: "hint" }, end));
   }
 
@@ -98,10 +148,12 @@ export class Changes {
     if (this.#isDenied) {
       return [[], "This list needs permission to read all keys."];
     }
-    const events = this.#paused ?? this.#events;
-    const text = this.filter.value;
+    const { directory, events, start } = (this.#paused ?? this.#logs).open;
+    if (this.#indexName === "index" && isHidden(directory)) {
+      return [[], "v2 reports no changes in a hidden directory."];
+    }
     const matches = ({ path, node }) =>
-      path.startsWith(this.#directory) && (path.includes(text) || node.value?.includes(text));
+      [path, node.value ?? ""].some((text) => contains(text, this.filter.value));
     const listed = events
       .filter((event) => event === GAP || matches(event))
       .filter((event, at, all) => event !== all[at + 1]) // adjacent gaps are one
@@ -116,17 +168,14 @@ export class Changes {
     };
     if (older)
       return [rows, button(`Show ${count(older, "older change")}`, showAll, { class: "link" })];
-    const first = events.find((event) => event !== GAP);
     // A stream does not mark the end of its history, so the list never knows that there is none.
-    if (!first) return [rows, !rows.length && "Waiting for changes …"];
-    const start = `${this.#indexName} ${first.node.modifiedIndex}`;
-    if (rows.length) return [rows, `The list begins at ${start}.`];
-    return [rows, `No such changes received since ${start}.`];
+    if (start === undefined) return [rows, !rows.length && "Waiting for changes …"];
+    if (rows.length) return [rows, `The list begins at ${this.#indexName} ${start}.`];
+    return [rows, `No such changes received since ${this.#indexName} ${start}.`];
   }
 
   #row({ action, path, node, prevNode, isDeletion, time }) {
-    const value = (of) =>
-      isDirectory(path) ? hint("directory") : preview(of.value ?? "", of.size);
+    const value = (of) => (of.dir ? hint("directory") : preview(of.value ?? "", of.size));
     return h(
       "li",
       { title: `${this.#indexName} ${node.modifiedIndex}` },

@@ -131,13 +131,14 @@ const selection = new Selection({
   fail,
   notify,
   relist,
-  history: (path) => changes.history(path),
+  history: () => changes.history(),
 });
 const views = new Views();
 const revealSelection = () => (selection.path === null ? tree.load() : tree.reveal(selection.path));
 const search = setUpSearch(tree, {
   space: () => directories.space,
   onClear: revealSelection,
+  deletedKeys: () => changes.deletedKeys(),
 });
 const drawKeysSoon = throttle(DRAW_MS, drawKeys);
 const drawOverviewSoon = throttle(0, drawOverview);

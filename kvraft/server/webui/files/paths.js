@@ -31,6 +31,9 @@ export const isBelow = (key, directory) => directory === "/" || key.startsWith(`
 export const deletes = (event, path) =>
   event.isDeletion && (isDirectory(event.path) ? path.startsWith(event.path) : path === event.path);
 
+/** Whether a v2 path has a hidden name. Changes there cause no events. */
+export const isHidden = (path) => path.includes("/_");
+
 /** Percent-encode a path for a URL. */
 export const encodePath = (path) =>
   path.toWellFormed().split("/").map(encodeURIComponent).join("/");

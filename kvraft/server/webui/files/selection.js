@@ -22,11 +22,11 @@ import {
   render,
   throttle,
 } from "./dom.js";
-import { Editor, isRefresh } from "./editor.js";
-import { ancestorsOf, deletes, isDirectory, nameOf } from "./paths.js";
+import { Editor } from "./editor.js";
+import { ancestorsOf, cleanKey, deletes, isDirectory, isHidden, nameOf } from "./paths.js";
 import { DirectoryTable } from "./table.js";
 import { leaseId } from "./v3.js";
-import { formatJson, hexDump, highlight, isBinary, MAX_FORMATTED } from "./values.js";
+import { display, MAX_FORMATTED } from "./values.js";
 import { Versions } from "./versions.js";
 
 const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTLs and renewed leases
@@ -86,29 +86,34 @@ export class Selection {
   show(directories, path) {
     this.path = path;
     this.#editor = null;
-    return this.forget(directories);
+    const reading = this.forget(directories);
+    if (path !== null && !isDirectory(path)) this.#versions.apply(this.history());
+    return reading;
   }
 
   /** Drop all that has been read, and read it again. An unsaved edit stays. */
   async forget(directories) {
     this.#directories = directories;
-    this.#node = undefined;
     this.#error = null;
-    const path = this.path;
-    this.#versions = new Versions(this.#space, path, {
-      history: this.history,
-      draw: this.#drawSoon,
-      reload: () => path === this.path && this.#reloadAfterWrite().then(this.relist),
-    });
     this.#hasNamesake = false;
     this.#hasWritten = false;
     this.#options = {};
-    if (this.isUnsaved) this.#editor.hideTheirs();
-    else this.#closeEditor();
+    this.#dropValues();
     await this.reload();
     if (this.path === null || !this.#directories.get(this.path)?.isV3) return;
     this.draw();
     this.#readTtls();
+  }
+
+  #dropValues() {
+    const path = this.path;
+    this.#node = undefined;
+    this.#versions = new Versions(this.#space, path, {
+      draw: this.#drawSoon,
+      reload: () => path === this.path && this.#reloadAfterWrite().then(this.relist),
+    });
+    if (this.isUnsaved) this.#editor.hideTheirs();
+    else this.#closeEditor();
   }
 
   /**
@@ -125,10 +130,17 @@ export class Selection {
         ? this.#directories[isFresh ? "reload" : "load"](path)
         : space.read(path, quorum));
       if (!isCurrent()) return;
-      if (node?.dir) return await this.open(`${path}/`, { replace: true });
-      const needsRevisions = this.#node === undefined && !isDirectory(path);
-      this.#setNode(node);
-      if (needsRevisions) await this.#versions.readOlder();
+      // An unsaved edit stays, and shows that its key was deleted.
+      if (node?.dir && !this.isUnsaved) return await this.open(`${path}/`, { replace: true });
+      if (isDirectory(path)) {
+        const key = space.api === "v2" && node.node === null && (await space.read(path));
+        if (!isCurrent()) return;
+        if (key && !key.dir) return await this.open(cleanKey(path), { replace: true });
+      } else {
+        this.#setNode(node?.dir ? null : node);
+        await this.#versions.read();
+      }
+      this.#error = null;
       const namesake =
         node === null &&
         space.api === "v3" &&
@@ -137,7 +149,8 @@ export class Selection {
     } catch (error) {
       if (!isCurrent()) return;
       this.#error = error;
-      if (error.needsLogin) this.#node = undefined; // the user has lost the permission
+      // The user has lost the permission.
+      if (error.needsLogin && this.#node !== undefined) this.#dropValues();
       this.fail(error);
     } finally {
       this.#pendingReads--;
@@ -152,7 +165,10 @@ export class Selection {
   }
 
   apply(events) {
-    if (this.path === null || isDirectory(this.path)) return;
+    if (this.path === null) return;
+    if (events.some((event) => this.#changesKind(event))) this.#reloadSoon();
+    if (isDirectory(this.path)) return;
+    this.#versions.apply(events);
     const last = events.findLast((event) => event.path === this.path || deletes(event, this.path));
     if (!last) return;
     if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) {
@@ -162,13 +178,16 @@ export class Selection {
     } else this.#setNode(last.isDeletion ? null : last.node);
   }
 
+  /** Whether an event may put a directory in the key's place, or a v2 key in the directory's. */
+  #changesKind({ path }) {
+    const isV2 = this.#space.api === "v2";
+    if (isDirectory(this.path)) return isV2 && `${path}/` === this.path;
+    return (isV2 || !this.#node) && path.startsWith(`${this.path}/`);
+  }
+
   #setNode(node) {
-    const old = this.#node;
-    if (old?.modifiedIndex && old.modifiedIndex !== node?.modifiedIndex && !isRefresh(old, node)) {
-      this.#versions.add(old);
-      if (!node && this.path.includes("/_")) this.relist();
-    }
-    if (node && old === null) this.#versions.created();
+    if (node) this.#versions.add(node);
+    else if (this.#node && isHidden(this.path)) this.relist();
     this.#node = node;
     this.#error = null;
     this.#editor?.changed(node);
@@ -177,13 +196,13 @@ export class Selection {
 
   #poll() {
     const [path, node] = [this.path, this.#node];
-    const isHidden = this.#space.api === "v2" && path.includes("/_");
+    const isSilent = this.#space.api === "v2" && isHidden(path);
     if (node?.ttl !== undefined) this.#drawSoon();
     if (this.#pendingReads || this.#error) return;
     if (!isDirectory(path)) {
       const isRenewable = (node?.ttl || node?.lease) && node.value.length < MAX_FORMATTED;
-      if (isHidden || isRenewable || isOverdue(node)) this.reload();
-    } else if (isHidden && this.table.list.rows.length <= MAX_POLLED_KEYS) {
+      if (isSilent || isRenewable || isOverdue(node)) this.reload();
+    } else if (isSilent && this.table.list.rows.length <= MAX_POLLED_KEYS) {
       this.reload({ isFresh: true });
     } else this.#readTtls();
   }
@@ -346,29 +365,17 @@ export class Selection {
     ];
   }
 
-  #value({ value, bytes }) {
+  #value(node) {
     const { isRaw, isWhole } = this.#options;
-    const isHex = bytes !== undefined && isBinary(value);
-    const stored = isHex && !isRaw ? bytes : value;
-    const shown = isWhole ? stored : stored.slice(0, MAX_FORMATTED);
-    const json = !isHex && value.length <= MAX_FORMATTED && formatJson(value);
-    let format = isText(value) ? "Text" : "Bytes that are not UTF-8 are shown as \ufffd.";
-    let content = shown;
-    if (isHex) {
-      format = "Binary";
-      if (!isRaw) content = hexDump(shown);
-    } else if (json) {
-      format = "JSON";
-      if (!isRaw) content = highlight(json);
-    }
+    const limit = isWhole ? Infinity : MAX_FORMATTED;
+    const { format, content, isHex, isCut, hasRaw } = display(node, { isRaw, limit });
     const onchange = ({ target }) => this.#choose({ isRaw: target.checked });
     const rawSwitch = checkbox("Raw", { onchange });
     return card(
       "Value",
-      [format, isHex || json ? rawSwitch : null],
-      h("pre", { id: "value", class: isHex && !isRaw && "hex", tabindex: 0 }, content),
-      shown.length < stored.length &&
-        buttonRow(button("Show the rest", () => this.#choose({ isWhole: true }))),
+      [format, hasRaw ? rawSwitch : null],
+      h("pre", { id: "value", class: isHex && "hex", tabindex: 0 }, content),
+      isCut && buttonRow(button("Show the rest", () => this.#choose({ isWhole: true }))),
     );
   }
 
@@ -397,7 +404,11 @@ export class Selection {
   #edit() {
     const path = this.path;
     const editor = new Editor(this.#space, path, this.#node, {
-      onEnd: () => editor === this.#editor && this.#closeEditor(),
+      onEnd: () => {
+        if (editor !== this.#editor) return;
+        this.#closeEditor();
+        if (!this.#node) this.#reloadSoon(); // a directory may have replaced the key
+      },
       reload: () => path === this.path && this.#reloadAfterWrite(),
     });
     if (!editor.isEditable) {

@@ -9,12 +9,16 @@ import { cleanKey, encodePath, isDirectory, pathOf } from "./paths.js";
 
 const KEY_NOT_FOUND = 100;
 const NOT_A_DIRECTORY = 104;
+const MAX_TTL = 6_000_000_000; // as in api/keys.py: the server takes a longer TTL for none
 
 export const api = "v2";
 export const root = "/";
 export const indexName = "index";
 export const link = (path) => `#${encodeURI(path.toWellFormed()).replaceAll("#", "%23")}`;
 export const keyUrl = (path) => `/v2/keys${encodePath(cleanKey(path))}`;
+
+/** A path as listings and events spell it. */
+export const cleanPath = (path) => pathOf(cleanKey(path), isDirectory(path));
 
 export const checkLogin = (user) => getJson("/ui/login", { user });
 
@@ -88,6 +92,9 @@ export const summarize = async (path) => ({ count: await countKeys(path, true) }
 
 /** Write a key. `conditions` make the write a compare-and-swap. */
 export async function write(path, fields, conditions) {
+  if (fields.ttl > MAX_TTL) {
+    throw new Error(`The TTL is too long: the limit is ${MAX_TTL.toLocaleString("en")} seconds.`);
+  }
   await request("PUT", `${keyUrl(path)}?${new URLSearchParams(conditions)}`, {
     body: new URLSearchParams(fields),
   });
@@ -100,7 +107,7 @@ export async function create(path, value, ttl) {
     throw new Error("A directory cannot have a value. Remove the value or the slash.");
   }
   await write(path, { ...(dir ? { dir } : { value }), ...(ttl && { ttl }) }, { prevExist: false });
-  return pathOf(cleanKey(path), dir);
+  return cleanPath(path);
 }
 
 /**
@@ -130,4 +137,4 @@ export async function remove(path, base, recursive = true) {
 }
 
 /** v2 has no revisions: earlier values come from the event history alone. */
-export const revisions = async () => ({ nodes: [] });
+export const revisions = async () => ({ nodes: [], hasMore: false });

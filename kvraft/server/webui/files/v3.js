@@ -184,18 +184,25 @@ export async function read(path, quorum) {
   return node && { ...node, ...(await leasesOf([node])).get(node.lease) };
 }
 
-/** The next stored versions and deletions of a key before a revision, newest first. */
-export async function revisions(path, before) {
+/**
+ * The next stored versions and deletions of a key before a revision (0: from the newest on), newest
+ * first. The `known` nodes are not read again.
+ */
+export async function revisions(path, before, known = []) {
   const { names: rows, complete } = await call("ui/revisions", { key: btoa(keyOf(path)), before });
-  const readVersion = ([revision, isDeletion]) =>
-    isDeletion
-      ? { modifiedIndex: BigInt(revision), isDeletion }
-      : readAt(path, revision).catch((error) =>
-          error.code === OUT_OF_RANGE ? null : Promise.reject(error),
-        );
+  const readVersion = ([revision, isDeletion]) => {
+    const modifiedIndex = BigInt(revision);
+    if (isDeletion) return { modifiedIndex, isDeletion };
+    return (
+      known.find((node) => node.modifiedIndex === modifiedIndex) ??
+      readAt(path, revision).catch((error) =>
+        error.code === OUT_OF_RANGE ? null : Promise.reject(error),
+      )
+    );
+  };
   const nodes = await Promise.all(rows.map(readVersion));
   const lost = nodes.indexOf(null);
-  return lost < 0 ? { nodes, hasMore: !complete } : { nodes: nodes.slice(0, lost) };
+  return lost < 0 ? { nodes, hasMore: !complete } : { nodes: nodes.slice(0, lost), hasMore: false };
 }
 
 /** A key in a response of v3.py. */
@@ -232,6 +239,13 @@ export function search(directory, { text, values, limit }, signal) {
     { prefix: btoa(keyOf(directory)), text: btoa(keyOf(text)), in_values: values, limit },
     signal,
   );
+}
+
+/** The paths of the deleted keys whose names match, and that still have an earlier value. */
+export async function searchDeleted(directory, { text, limit }, signal) {
+  const message = { prefix: btoa(keyOf(directory)), text: btoa(keyOf(text)), deleted: true, limit };
+  const { names: rows, complete } = await call("ui/names", message, { signal });
+  return { paths: rows.map(([key]) => pathOfKey(key)), complete };
 }
 
 export async function summarize(path) {

@@ -41,7 +41,7 @@ export function formatJson(text) {
 }
 
 /** Formatted JSON as text and colored elements. */
-export function highlight(json) {
+function highlight(json) {
   const parts = json.split(/("(?:[^"\\]|\\.)*"|[\w.+-]+)/);
   const kind = (token, next) => {
     if (next[0] === ":") return "name";
@@ -70,6 +70,24 @@ export function hexDump(bytes) {
   };
   return (bytes.match(new RegExp(`[^]{1,${width}}`, "g")) ?? []).map(line).join("\n");
 }
+
+/** The `format` of a node's value, and its `content` for a `pre`, up to `limit` characters. */
+export function display({ value, bytes }, { isRaw = false, limit = Infinity } = {}) {
+  const isBytes = bytes !== undefined && isBinary(value);
+  const isHex = isBytes && !isRaw;
+  const stored = isHex ? bytes : value;
+  const shown = stored.slice(0, limit);
+  const json = !isBytes && value.length <= MAX_FORMATTED && formatJson(value);
+  let format = isText(value) ? "Text" : "Bytes that are not UTF-8 are shown as \ufffd.";
+  if (isBytes || json) format = isBytes ? "Binary" : "JSON";
+  let content = isHex ? hexDump(shown) : shown;
+  if (json && !isRaw) content = highlight(json);
+  const isCut = shown.length < stored.length;
+  return { format, content, isHex, isCut, hasRaw: Boolean(isBytes || json) };
+}
+
+/** Whether a text contains another, in either letter case. Capitals also equate `ß` and `ss`. */
+export const contains = (text, part) => !part || text.toUpperCase().includes(part.toUpperCase());
 
 /** The start of a value, on one line. `size` is that of the whole value, if it is known. */
 export function preview(value, size) {

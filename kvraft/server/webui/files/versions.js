@@ -1,149 +1,146 @@
-// The earlier values of one key, each with its difference from the current one on request.
+// The earlier values of one key. Each can be read, compared with the current one, and restored.
 //
-// No row of the open list moves unless the user asks for it, so a click hits what it was aimed at.
-// A v3 list stops before a version that may be missing here, and the server is asked from there on.
+// `#known` follows the key: it has the newest versions. `#list` is what the user sees. It is a copy
+// of `#known` until the user opens it, and then grows only at its end, so that a click hits what it
+// was aimed at. Both are `{versions, hasMore}`; `hasMore` if the server has older versions. A
+// version is `{node, isDeletion, isEvent}`, and the newest comes first.
 
 import { isText } from "./bytes.js";
 import { confirmRisk, withLogin } from "./dialog.js";
 import { diff } from "./diff.js";
 import { badge, button, canEdit, h, hint } from "./dom.js";
 import { changeKey, confirmValue, isRefresh } from "./editor.js";
+import { deletes } from "./paths.js";
 import { readWhole } from "./stream.js";
-import { preview } from "./values.js";
+import { display, preview } from "./values.js";
 
-const MAX_REPLACED = 50; // whole values that are kept after they were shown
 const PAGE_ROWS = 50; // listed at first, and added on each request
+const MAX_KNOWN = { v2: 1000, v3: PAGE_ROWS }; // only v3 can read a dropped version again
+const MAX_CHARACTERS = 64 << 20; // of all known values; several of the largest fit
 
-const indexOf = (version) => version.node.modifiedIndex;
-const atLeast = (number, mayBeMore) => (mayBeMore ? `${number}+` : number);
+const indexOf = (version) => version?.node.modifiedIndex;
 const newestFirst = (a, b) => (indexOf(a) < indexOf(b) ? 1 : -1);
+const atLeast = (number, mayBeMore) => (mayBeMore ? `${number}+` : number);
+const versionOf = (node) => ({ node, isDeletion: node.isDeletion });
+
+/** A refreshed TTL is not a version. Nor is the deletion of a directory that lacked the key. */
+function isChange({ node, isDeletion, isEvent }, older) {
+  if (node.dir) return older !== undefined && !older.isDeletion;
+  return isEvent || isDeletion || !isRefresh(older?.node, node);
+}
 
 export class Versions {
   #space;
   #path;
-  #stored = []; // the revisions that have been read from the server
-  #linked = new Set(); // the indexes of the versions whose predecessor is among those
-  #pageEnd = null; // the index at which the server last had more
-  #serverEnd = null; // the index at which it had no more; 0 if it had no version at all
-  #replaced = []; // the nodes that were shown before the current one
-  #listed = []; // as `{node, isDeletion}`, newest first
+  #known = { versions: [], hasMore: null }; // null until the server has responded
+  #list = null;
   #rowLimit = PAGE_ROWS;
-  #compared = null; // `{index, element}` of the open diff, which stays as it is if the key changes
+  #readAhead = null; // the node that was last read without a request of the user
+  #panel = null; // `{index, label, element}` of the open value or diff, which never changes
   #failure = null; // `{index, message}` of the row whose action has failed
 
-  /** `history(path)` has the known events. `reload()` reads the key after a write. */
-  constructor(space, path, { history, draw, reload }) {
+  /** `reload()` reads the key after a write. */
+  constructor(space, path, { draw, reload }) {
     this.#space = space;
     this.#path = path;
-    Object.assign(this, { history, draw, reload });
+    Object.assign(this, { draw, reload });
   }
 
-  /** Read a page of the server's revisions: those before an index, or else the newest. */
-  async readOlder(before) {
-    const { nodes, hasMore } = await this.#space.revisions(this.#path, before);
-    const indexes = [before, ...nodes.map((node) => node.modifiedIndex)];
-    const last = indexes.pop() ?? 0;
-    for (const index of indexes) this.#linked.add(index);
-    this.#stored.push(...nodes);
-    if (hasMore) this.#pageEnd = last;
-    else this.#serverEnd = last;
+  // --- sources ---
+
+  /** Read the server's newest versions, since the page may have missed their events. */
+  async read() {
+    const nodesAtHand = this.#known.versions.map(({ node }) => node);
+    const { nodes, hasMore } = await this.#space.revisions(this.#path, 0, nodesAtHand);
+    this.#known.hasMore = false;
+    this.#merge(nodes.map(versionOf));
+    // A version may be missing between these and the older ones that are known.
+    if (hasMore) this.#dropBefore(nodes.at(-1).modifiedIndex);
   }
 
-  /** The key exists now. If the server had no version, read where the history begins. */
-  created() {
-    if (this.#serverEnd === 0) this.#attempt(null, () => this.readOlder());
-  }
-
-  /** Keep a node that a newer one has replaced. */
+  /** Keep a node that the page shows. */
   add(node) {
-    this.#replaced = [node, ...this.#replaced].slice(0, MAX_REPLACED);
+    this.#merge([{ node }]);
   }
 
-  /** The versions that the recent changes show. */
-  #recent() {
-    return this.history(this.#path).flatMap((event) =>
-      event.prevNode ? [{ node: event.prevNode }, event] : event,
+  /** Keep what these events say about the key. */
+  apply(events) {
+    const versions = events
+      .filter((event) => event.path === this.#path || deletes(event, this.#path))
+      .flatMap(({ path, node, prevNode, isDeletion }) => [
+        path === this.#path && prevNode && { node: prevNode },
+        { node: path === this.#path ? node : { ...node, dir: true }, isDeletion, isEvent: true },
+      ]);
+    if (versions.length) this.#merge(versions.filter(Boolean));
+  }
+
+  #merge(added) {
+    const { versions, hasMore } = this.#known;
+    const byIndex = new Map(versions.map((version) => [indexOf(version), version]));
+    for (const version of added) {
+      if (hasMore && indexOf(version) < indexOf(versions.at(-1))) continue;
+      const old = byIndex.get(indexOf(version));
+      const node = old && version.node.isTruncated ? old.node : version.node;
+      byIndex.set(indexOf(version), { ...old, ...version, node });
+    }
+    const all = [...byIndex.values()]
+      .sort(newestFirst)
+      .filter((version, at, sorted) => isChange(version, sorted[at + 1]));
+    this.#known.versions = all;
+    let characters = 0;
+    const excess = all.findIndex(({ node }, at) => {
+      characters += node.value?.length ?? 0;
+      return at >= MAX_KNOWN[this.#space.api] || (at > 1 && characters > MAX_CHARACTERS);
+    });
+    if (excess > 0) this.#dropBefore(indexOf(all[excess - 1]));
+  }
+
+  #dropBefore(index) {
+    const versions = this.#known.versions.filter((version) => indexOf(version) >= index);
+    this.#known = { versions, hasMore: this.#space.api === "v3" };
+  }
+
+  /** An event has only the start of a long value, and a busy v2 store soon forgets the rest. */
+  #secure(node) {
+    if (this.#space.api !== "v2" || !node?.isTruncated || node === this.#readAhead) return;
+    this.#readAhead = node;
+    // If this fails, the row's buttons try again, and show the error.
+    readWhole(node).then(
+      (whole) => this.add(whole),
+      () => {},
     );
   }
 
-  /** All known versions except the current one, newest first. */
-  #known(current) {
-    // For each index, the last source wins.
-    const all = [
-      ...this.#recent(),
-      ...this.#stored.map((node) => ({ node, isDeletion: node.isDeletion })),
-      ...this.#replaced.map((node) => ({ node })),
-    ];
-    const byIndex = new Map(all.map((version) => [indexOf(version), version]));
-    byIndex.delete(current?.modifiedIndex);
-    return [...byIndex.values()]
-      .sort(newestFirst)
-      .filter(({ action, node }, at, all) => action || !isRefresh(all[at + 1]?.node, node));
-  }
-
-  /**
-   * How far these versions lead without a gap: to the one at `index`. `hasMore` if the server may
-   * have older ones, and otherwise `isCompacted` if there were some.
-   */
-  #reach(versions) {
-    const nodes = versions.toSorted(newestFirst).map(({ node }) => node);
-    if (this.#space.api === "v2" || !nodes.length) return { index: 0 };
-    const recent = new Set(this.#recent().map(indexOf));
-    const follows = (node, older) =>
-      this.#linked.has(node.modifiedIndex) ||
-      (recent.has(node.modifiedIndex) && recent.has(older.modifiedIndex)) ||
-      (node.version > 1 &&
-        node.createdIndex === older.createdIndex &&
-        node.version === older.version + 1n);
-    const last = nodes.find((node, at) => !nodes[at + 1] || !follows(node, nodes[at + 1]));
-    const index = last.modifiedIndex;
-    const hadOlder = last !== nodes.at(-1) || last.version !== 1n || index === this.#pageEnd;
-    const hasMore =
-      this.#serverEnd === null ? this.#pageEnd !== null : hadOlder && index > this.#serverEnd;
-    return { index, hasMore, isCompacted: hadOlder && index <= this.#serverEnd };
-  }
+  // --- the list ---
 
   /** The list, or null if there is nothing to say. `current` is null if the key does not exist. */
   element(current, isOpen) {
-    const known = this.#known(current);
-    const kept = isOpen ? this.#listed : [];
-    const head = current ? [{ node: current }] : [];
-    const rest = known.filter((version) => !kept.length || indexOf(version) < indexOf(kept.at(-1)));
-    const start = kept.length ? kept.slice(-1) : head;
-    const { index, hasMore, isCompacted } = this.#reach([...start, ...rest]);
-    const older = rest.filter((version) => indexOf(version) >= index);
-    this.#listed = [...kept, ...older].slice(0, this.#rowLimit);
-    if (!this.#listed.length && !hasMore && !isCompacted) return null;
-    const newer = known.filter((version) => kept.length && indexOf(version) > indexOf(kept[0]));
-    const lacksNewer =
-      newer.length && this.#reach([...head, ...newer, kept[0]]).index > indexOf(kept[0]);
-    const total = newer.length + kept.length + (hasMore ? rest : older).length;
+    const { versions: known, hasMore } = this.#known;
+    if (hasMore === null) return null;
+    const earlier = known.filter((one) => !current || indexOf(one) < current.modifiedIndex);
+    this.#secure(earlier.find(({ isDeletion }) => !isDeletion)?.node);
+    const kept = (isOpen && this.#list?.versions) || [];
+    const older = earlier.filter((one) => !kept.length || indexOf(one) < indexOf(kept.at(-1)));
+    if (older.length || !kept.length) this.#list = { versions: [...kept, ...older], hasMore };
+    const { versions } = this.#list;
+    const end = this.#end(versions.at(-1) ?? known.at(-1));
+    if (!versions.length && (!end || this.#space.api === "v2")) return null;
+
+    const newer = earlier.filter((one) => indexOf(one) > indexOf(versions[0]));
+    const lacksNewer = hasMore && indexOf(known.at(-1)) > indexOf(versions[0]);
+    const total = atLeast(newer.length + versions.length, this.#list.hasMore || lacksNewer);
     const showNewer = () => {
-      this.#listed = [];
+      this.#list = null;
       this.draw();
     };
-    const showOlder = () =>
-      this.#attempt(null, async () => {
-        this.#rowLimit = this.#listed.length + PAGE_ROWS;
-        if (hasMore) await this.readOlder(index);
-      });
-    let end = isCompacted && "A compaction has discarded older values.";
-    if (this.#space.api === "v2") end = "v2 keeps only the last 1,000 changes of all keys.";
-    if (hasMore || kept.length + older.length > this.#rowLimit) {
-      end = button("Show older values", showOlder);
-    }
     return h(
       "details",
       { class: "card", ontoggle: this.draw },
-      h(
-        "summary",
-        { onclick: pinValue },
-        `Earlier values (${atLeast(total, hasMore || lacksNewer)})`,
-      ),
+      h("summary", { onclick: pinValue }, `Earlier values (${total})`),
       h(
         "ol",
         null,
-        this.#listed.map((version) => this.#row(version, current)),
+        versions.slice(0, this.#rowLimit).map((version) => this.#row(version, current)),
       ),
       end && h("p", { class: "hint" }, end),
       this.#alert(null),
@@ -152,14 +149,36 @@ export class Versions {
     );
   }
 
+  /** The way to older values, or the reason why there are none. */
+  #end(oldest) {
+    const list = this.#list;
+    const showOlder = async () => {
+      this.#rowLimit = Math.min(this.#rowLimit, list.versions.length) + PAGE_ROWS;
+      if (!list.hasMore || list.versions.length >= this.#rowLimit) return;
+      const { nodes, hasMore } = await this.#space.revisions(this.#path, indexOf(oldest));
+      const versions = [...list.versions, ...nodes.map(versionOf)];
+      if (list === this.#list) this.#list = { versions, hasMore };
+    };
+    if (list.hasMore || list.versions.length > this.#rowLimit) {
+      return button("Show older values", () => this.#attempt(null, showOlder));
+    }
+    if (this.#space.api === "v2") return "v2 keeps only the last 1,000 changes of all keys.";
+    return oldest && oldest.node.version !== 1n && "A compaction has discarded older values.";
+  }
+
   #row({ node, isDeletion }, current) {
     const index = node.modifiedIndex;
-    const isOpen = this.#compared?.index === index;
-    const toggleDiff = () =>
-      this.#attempt(index, async () => {
-        this.#compared = isOpen ? null : { index, element: await this.#diff(node, current) };
-      });
-    const restore = () => this.#attempt(index, () => this.#restore(node, current));
+    const panel = this.#panel?.index === index ? this.#panel : null;
+    const whole = () =>
+      readWhole(this.#known.versions.find((one) => indexOf(one) === index)?.node ?? node);
+    const toggle = (label, draw) => {
+      const isOpen = panel?.label === label;
+      const act = async () => {
+        this.#panel = isOpen ? null : { index, label, element: await draw(await whole()) };
+      };
+      return button(label, () => this.#attempt(index, act), { "aria-expanded": String(isOpen) });
+    };
+    const restore = () => this.#attempt(index, async () => this.#restore(await whole(), current));
     const canRestore = canEdit && (this.#space.api === "v3" || isText(node.value ?? ""));
     return h(
       "li",
@@ -169,11 +188,16 @@ export class Versions {
         ? hint("deleted")
         : [
             preview(node.value, node.size),
-            button("Diff", toggleDiff, { "aria-expanded": String(isOpen) }),
-            canRestore && button("Restore", restore),
+            h(
+              "span",
+              { class: "buttons" },
+              toggle("View", valuePanel),
+              toggle("Diff", (earlier) => this.#diffPanel(earlier, current)),
+              canRestore && button("Restore", restore),
+            ),
           ],
       this.#alert(index),
-      isOpen && this.#compared.element.cloneNode(true),
+      panel?.element.cloneNode(true),
     );
   }
 
@@ -182,14 +206,13 @@ export class Versions {
     return failure?.index === index && h("p", { class: "bad", role: "alert" }, failure.message);
   }
 
-  async #diff(node, current) {
-    if (!current) return h("p", { class: "hint" }, "There is no current value to compare.");
-    const title = h(
-      "small",
-      null,
-      `Changes up to ${this.#space.indexName} ${current.modifiedIndex}`,
-    );
-    return h("div", null, title, diff(await readWhole(node), current));
+  /** Compare with the current value, or for a deleted key with its last one. */
+  async #diffPanel(node, current) {
+    const { versions } = this.#known;
+    const last = versions.find(({ isDeletion }) => !isDeletion)?.node ?? node;
+    const latest = current ?? (await readWhole(last));
+    const title = `Changes up to ${this.#space.indexName} ${latest.modifiedIndex}`;
+    return h("div", null, h("small", null, title), diff(node, latest));
   }
 
   /** Run an action, and show its error in the row with this index, or for null below the list. */
@@ -199,8 +222,7 @@ export class Versions {
     this.draw();
   }
 
-  async #restore(node, base) {
-    const { value, bytes, expiration, lease } = await readWhole(node);
+  async #restore({ value, bytes, expiration, lease }, base) {
     if (bytes === undefined && !isText(value)) throw new Error("This value is not UTF-8.");
     const warning = "The key is created again without a TTL or lease, so it never expires.";
     const confirmed =
@@ -211,6 +233,15 @@ export class Versions {
     await changeKey(this.#space, this.#path, base, bytes ? { bytes } : { value });
     await this.reload();
   }
+}
+
+function valuePanel(node) {
+  const { content, isHex } = display(node);
+  return h(
+    "div",
+    null,
+    h("pre", { class: isHex ? "earlier hex" : "earlier", tabindex: 0 }, content),
+  );
 }
 
 /** The value above the open list keeps its height, or a longer one would move the rows. */
