@@ -14,11 +14,10 @@ _MAX_SHRINKING: Final = 3
 
 
 class TextSearch:
-    """A search for one text. An ASCII text needs no decoding of the data, so it is faster."""
+    """A search for one text."""
 
     def __init__(self, text: bytes) -> None:
-        self._is_ascii = text.isascii()
-        folded = self._fold(text)
+        folded = _fold(text)
         # A regex search takes linear time, whereas `in` can take quadratic time.
         self._search = re.compile(re.escape(folded)).search
         self._overlap = _MAX_SHRINKING * len(folded)
@@ -29,15 +28,12 @@ class TextSearch:
             yield data[begin : begin + VIEW_CHUNK_BYTES + self._overlap]
 
     def matches(self, piece: bytes) -> bool:
-        return self._search(self._fold(piece)) is not None
-
-    def _fold(self, data: bytes) -> bytes:
-        if data.isascii():
-            return data.lower()
-        folded = data.lower() if self._is_ascii else _casefold(data)
-        # Unicode folds the Turkish capital to an `i` with a second dot, which nobody types.
-        return folded.replace("i\u0307".encode(), b"i").replace("İ".encode(), b"i")
+        return self._search(_fold(piece)) is not None
 
 
-def _casefold(data: bytes) -> bytes:
-    return data.decode("utf-8", "surrogateescape").casefold().encode("utf-8", "surrogateescape")
+def _fold(data: bytes) -> bytes:
+    if data.isascii():
+        return data.lower()
+    # Unicode folds the Turkish capital to an `i` with a second dot, which nobody types.
+    text = data.decode("utf-8", "surrogateescape").casefold().replace("i\u0307", "i")
+    return text.encode("utf-8", "surrogateescape")

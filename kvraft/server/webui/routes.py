@@ -23,7 +23,6 @@ from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import HTML, NOT_FOUND
 from kvraft.server.webui.modes import CLUSTER_PATH, ENTRY_PATHS, OFF, READ, READ_ONLY_HEADER
-from kvraft.server.webui.search import with_sharp_s
 lazy from kvraft.server.running_member import RunningMember
 lazy from kvraft.server.v3.api import V3Api
 lazy from kvraft.server.webui.cluster import ClusterStatus
@@ -178,7 +177,7 @@ def _parse_name_query(query: bytes) -> NameQuery:
     if len(text) > MAX_TEXT_BYTES:
         raise ValueError(f"the text is longer than {MAX_TEXT_BYTES} bytes")
     return NameQuery(
-        with_sharp_s(text),
+        text,
         b"values" in given,
         b"recursive" in given,
         b"hidden" in given,

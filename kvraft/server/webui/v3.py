@@ -24,7 +24,6 @@ from kvraft.lib.system import loops
 from kvraft.server.v3.call import Call, Method, untyped
 from kvraft.server.v3.member_backend import MemberBackend
 from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
-from kvraft.server.webui.search import with_sharp_s
 lazy from kvraft.core.mvcc.keyspace import KeySpace
 
 # A listing ends once it exceeds this size, which leaves room for MAX_NAMES rows of 160 bytes.
@@ -136,7 +135,7 @@ class _ByteSearch(TextSearch):
     """A v3 text can have any bytes, also a part of a letter, which folding would change."""
 
     def __init__(self, text: bytes) -> None:
-        super().__init__(with_sharp_s(text))
+        super().__init__(text)
         self._exact = None if text.isascii() else re.compile(re.escape(text))
 
     def matches(self, piece: bytes) -> bool:

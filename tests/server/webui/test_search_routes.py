@@ -59,6 +59,7 @@ def test_a_double_s_matches_a_sharp_s(cluster):
     with urlopen(f"{url}/ui/names/?text=STRASSE") as response:
         assert json.load(response)["count"] == 2
     assert len(found_v3(url, "STRASSE")) == 2
+    assert len(found_v3(url, "STRAS")) == 3
 
 
 @with_v3
