@@ -83,14 +83,12 @@ def _first_delay_repeats(policy: Policy, attempt: int) -> int:
 @replaces(Backlog, "_follow")
 async def _never_read_again(copy: Backlog) -> None:
     if await copy._watch_until_crowded():
-        copy._is_unwatched = True
         await asyncio.Event().wait()
 
 
 @replaces(Backlog, "_follow")
 async def _read_only_when_used_up(copy: Backlog) -> None:
     while await copy._watch_until_crowded():
-        copy._is_unwatched = True
         await copy._used_up.wait()
 
 

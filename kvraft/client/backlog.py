@@ -76,7 +76,7 @@ class Backlog:
         self._watch_task: asyncio.Task[None] | None = None
         self._losses_end_s = 0.0  # when all losses are forgotten
         self._unwatched_s = 0.0  # how long to do without the watch; 0 to keep it
-        self._is_unwatched = False  # the watch closes only at its next event
+        self._watching: asyncio.Timeout | None = None  # ends the watch when it expires
         self._used_up = asyncio.Event()
 
     async def pop(self, *, wait: bool) -> tuple[KeyNode, JobRecord] | None:
@@ -123,14 +123,21 @@ class Backlog:
         losses = min(max(0.0, self._losses_end_s - now_s) / LOSS_MEMORY_S + 1, MAX_LOSSES)
         self._losses_end_s = now_s + losses * LOSS_MEMORY_S
         offered, keys = len(self._offered), len(self._tree.files)
-        if self._is_unwatched:
+        if self._unwatched_s:
             kept = offered - rng.randint(0, min(int(SKIP_BASE**losses), offered))
             while len(self._offered) > kept:
                 self._offered.discard(heapq.heappop(self._order)[1])
-        elif losses > CROWDED_LOSSES and offered > LONG_QUEUE + keys / KEYS_PER_JOB:
+        elif (
+            self._watching is not None
+            and not self._watching.expired()
+            and losses > CROWDED_LOSSES
+            and offered > LONG_QUEUE + keys / KEYS_PER_JOB
+        ):
             # Clients that read the queue together would all start at the same job.
             self._unwatched_s = rng.uniform(0.5, 1) * UNWATCHED_S * max(1, keys / UNWATCHED_KEYS)
             self._used_up.clear()
+            # A watch that has fallen behind would otherwise read a long queue again and again.
+            self._watching.reschedule(0)
 
     def _pop_oldest(self) -> tuple[KeyNode, JobRecord] | None:
         while self._order:
@@ -158,28 +165,35 @@ class Backlog:
 
     async def _follow(self) -> None:
         while await self._watch_until_crowded():
-            self._is_unwatched = True
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._used_up.wait(), self._unwatched_s)
 
     async def _watch_until_crowded(self) -> bool:
         """Return False if the copy is no longer needed."""
+        try:
+            async with asyncio.timeout(None) as self._watching:
+                await self._watch_until_unused()
+        except TimeoutError:
+            return True
+        finally:
+            self._watching = None
+        return False
+
+    async def _watch_until_unused(self) -> None:
         # The slash lets the permission `DIRECTORY/*` cover the watch.
         watch = self._operations.watch(f"{self._tree.root}/", recursive=True, initial=True)
         async with resync_on_reconnect(watch):
             async for change in watch:
                 if isinstance(change, Resync):
-                    self._unwatched_s, self._is_unwatched = 0, False
+                    # Short skips keep this client near the oldest jobs.
+                    self._unwatched_s = self._losses_end_s = 0
                 # A reload may have overtaken the watch.
                 if isinstance(change, Resync) or change.index > self._tree.index:
                     self._apply(change)
                 if not self._tree.files and not self._waiters:
                     self._watch_task = None
                     self._on_unused()
-                    break
-                if self._unwatched_s:
-                    return True
-        return False
+                    return
 
     def _on_watch_end(self, task: asyncio.Task[None]) -> None:
         self._changed.set()

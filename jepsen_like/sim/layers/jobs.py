@@ -125,7 +125,7 @@ class Worker(KeyMethods, ClockOwner):
         for worker in sim.workers:
             if any(other.held and other.key == job.key for other in worker.running):
                 sim.problems.append(f"two workers hold the job {job.value}")
-        if any(backlog._is_unwatched for backlog in self._backlogs.values()):
+        if any(backlog._unwatched_s for backlog in self._backlogs.values()):
             sim.unwatched_runs[sim.is_in_wave] += 1
         position = node.created if (node := sim.store.nodes.get(job.key)) else 0
         run = JobRun(sim.name_of(job.value), now(), job.attempt, position=position)
