@@ -89,7 +89,9 @@ def test_failed_lists_time_value_and_traceback(target):
 
 
 @pytest.mark.parametrize("terminal", [False, True])
-def test_texts_of_a_job_cannot_control_a_terminal_or_imitate_a_job(target, terminal):
+def test_texts_of_a_job_cannot_control_a_terminal_or_imitate_a_job(target, terminal, caplog):
+    # xdist cannot send a captured log that has a lone surrogate.
+    caplog.set_level("CRITICAL", "kvraft.client.job")
     text = "a\x1b[2J\x9b\r\u202e\n/emails/jobs/other"
     key = fail(target, text, text + "\ud800")
     out = target.ctl("queue", "failed", "emails", terminal=terminal).out

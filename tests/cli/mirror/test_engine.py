@@ -313,12 +313,12 @@ async def test_permanent_rejection_is_reported_as_a_conflict(pair):
     assert "too long" in pair.mirror.status.conflicts["/bad"]
 
 
-async def test_status_line_reports_an_unreachable_source(pair):
+async def test_status_line_reports_an_unreachable_source(pair, monkeypatch):
     async with pair.live():
         (watch,) = pair.source.watches
         pair.mirror.update_source_error()
         assert "no events" not in pair.mirror.status.line()
-        watch.problem = "connection refused"
+        monkeypatch.setattr(type(watch), "problem", "connection refused")
         pair.mirror.update_source_error()
         assert pair.mirror.status.line().endswith("(no events: connection refused)")
 
