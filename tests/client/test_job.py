@@ -6,16 +6,18 @@ from unittest import mock
 
 import pytest
 
+from kvraft import SyncClient
 from kvraft.testing.fakekeys import FakeKeys
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 
 
 @pytest.fixture
-def queue(kvraft_session_server, kvraft_directory):
-    queue = kvraft_session_server.client().queue(kvraft_directory, attempts=1)
-    queue.put("x")
-    return queue
+def queue(url, root):
+    with SyncClient(url) as client:
+        queue = client.queue(root, attempts=1)
+        queue.put("x")
+        yield queue
 
 
 def clean_up_after(error):

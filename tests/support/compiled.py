@@ -22,6 +22,8 @@ REPLACES_COMPILED = "it replaces a part of a compiled module"
 # These use many compiled modules together, or check the build itself.
 WHOLE_BUILD = (
     "tests/embedded/test_odd_values.py",
+    "tests/server/webui/test_search_routes.py",
+    "tests/server/webui/test_v3.py",
     "tests/system/conformance/test_admin.py",
     "tests/system/conformance/test_keys.py",
     "tests/system/conformance/test_v3.py",

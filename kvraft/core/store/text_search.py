@@ -20,6 +20,8 @@ class TextSearch:
         folded = _fold(text)
         # A regex search takes linear time, whereas `in` can take quadratic time.
         self._search = re.compile(re.escape(folded)).search
+        # A v3 text can be a part of a letter, which folding would change.
+        self._exact = None if text.isascii() else re.compile(re.escape(text))
         self._overlap = _MAX_SHRINKING * len(folded)
 
     def pieces(self, data: bytes) -> Iterator[bytes]:
@@ -28,7 +30,7 @@ class TextSearch:
             yield data[begin : begin + VIEW_CHUNK_BYTES + self._overlap]
 
     def matches(self, piece: bytes) -> bool:
-        return self._search(_fold(piece)) is not None
+        return bool(self._search(_fold(piece)) or (self._exact and self._exact.search(piece)))
 
 
 def _fold(data: bytes) -> bytes:

@@ -131,20 +131,9 @@ def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> S
         yield
 
 
-class _ByteSearch(TextSearch):
-    """A v3 text can have any bytes, also a part of a letter, which folding would change."""
-
-    def __init__(self, text: bytes) -> None:
-        super().__init__(text)
-        self._exact = None if text.isascii() else re.compile(re.escape(text))
-
-    def matches(self, piece: bytes) -> bool:
-        return super().matches(piece) or bool(self._exact and self._exact.search(piece))
-
-
 def _deleted_matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
     """List the deleted keys whose last value has not been compacted."""
-    search = _ByteSearch(request.text)
+    search = TextSearch(request.text)
     for page, low, high in keyspace.index.spans(request.prefix, prefix_end(request.prefix), BATCH):
         stored = page.versions[low:high] if page.live < len(page.keys) else []
         for last in [versions[-1] for versions in stored if isinstance(versions, list)]:
@@ -164,7 +153,7 @@ def _deleted_matches(keyspace: KeySpace, request: NamesRequest, listing: _Listin
 
 def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
     prefix, revision = request.prefix, keyspace.revision
-    search = _ByteSearch(request.text)
+    search = TextSearch(request.text)
     for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
         for record in page.records(low, high, revision):
             value = record.value if request.in_values else b""

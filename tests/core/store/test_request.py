@@ -37,6 +37,7 @@ REQUESTS = st.builds(
     prev_index=U64,
     ttl_seconds=st.none() | U64,
     time_ns=st.integers(-(1 << 63), (1 << 63) - 1),
+    uses_reserve=st.just(False),  # only the proposer knows it
 )
 
 

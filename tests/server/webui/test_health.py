@@ -32,7 +32,7 @@ def test_late_reports_are_not_a_loss_of_the_quorum(browser, trio, monkeypatch, s
     monkeypatch.setattr(Member, "fetch_document", hang)
     shows(browser, ".node.warn .state", "report is late", "report is late")
     shows(browser, ".node.leader :is(a, strong)", "m1")
-    shows(browser, f"{HEALTH}, #alarm p, .node.bad", "Degraded")
+    shows(browser, f"{HEALTH}, #alarm p, .node.bad", "Unknown")
 
 
 @pytest.mark.slow

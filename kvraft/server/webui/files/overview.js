@@ -87,7 +87,8 @@ export function healthOf(status) {
   if (!status.isConnected) return ["Unknown", ""];
   if (status.outage) return ["Unavailable", "bad"];
   if (alarmsOf(status).length) return ["Degraded", "warn"];
-  return status.members.every(({ tone }) => tone) ? ["Healthy", "good"] : ["Unknown", ""];
+  const isKnown = status.members.every(({ tone, isLate }) => tone && !isLate);
+  return isKnown ? ["Healthy", "good"] : ["Unknown", ""];
 }
 
 export function overview(status, action) {
@@ -271,7 +272,9 @@ function alarmsOf({ members, self, quotaAlarm, isStale }) {
     .map(({ name, state }) => ["warn", name, `observer ${state}`]);
   return [
     ...(isStale ? [["bad", "This observer", "serves stale data; check its log and network"]] : []),
-    ...members.filter(isUnwell).map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
+    ...members
+      .filter((member) => isUnwell(member) && !member.isLate)
+      .map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
     ...members.filter(expiresSoon).map(expiryAlarm),
     ...observers,
     ...(quotaAlarm
