@@ -11,6 +11,7 @@ import contextlib
 import json
 import math
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -49,6 +50,8 @@ ROWS: Final = {
     "pgqueuer, batches of 1": ("single", 1500),
     "pgqueuer, batches of 10": ("batches", 6000),
 }
+# The machine's speed drifts, so the two rows with the closest target alternate this often.
+ROUNDS: Final = 3
 SEVERAL: Final = 8
 MANY: Final = 32
 ORDER_JOBS: Final = 10_000
@@ -301,16 +304,21 @@ def _rates_table(benchmark: Benchmark, rates: Mapping[str, Mapping[int, float]])
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
-    rates = {}
+    samples: dict[str, list[dict[int, float]]] = {}
     with tempfile.TemporaryDirectory(dir=servers.directory) as place:
         benchmark = Benchmark(servers, Path(place), options.scale)
-        for row in ROWS:
+        for row in (*(OURS, PREVIOUS) * (ROUNDS - 1), *ROWS):
             try:
-                rates[row] = benchmark.rates(row)
+                sample = benchmark.rates(row)
+                samples.setdefault(row, []).append(sample)
             except MissingProgram as error:
                 benchmark.failures.append(f"not run: {row}: {error}")
         late_s = benchmark.order()
         cpu = {benchmark.scaled(length): benchmark.cpu_ms(length) for length in QUEUE_LENGTHS}
+    rates = {
+        row: {workers: statistics.median(each[workers] for each in own) for workers in own[0]}
+        for row, own in samples.items()
+    }
     short, long = cpu[min(cpu)], cpu[max(cpu)]
     growth = long["Total, ms"] / short["Total, ms"] if short["Total, ms"] else math.inf
     facts = machine(servers)
@@ -326,5 +334,6 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         f"A job costs {growth:.2f} times as much CPU time in the long queue.",
     )
     figures = {"machine": facts, "peers": versions, "rates": rates, "late_s": late_s, "cpu": cpu}
+    figures["samples"] = samples
     failures = [*benchmark.failures, *missed_targets(rates, late_s, growth)]
     return Report("\n\n".join(parts), figures, failures)

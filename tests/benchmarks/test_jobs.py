@@ -64,6 +64,7 @@ def test_missing_library_is_named_with_its_remedy(peer, monkeypatch, tmp_path) -
 def test_short_run_reports_every_row(with_peers: bool, monkeypatch, capsys, tmp_path) -> None:
     monkeypatch.setattr(jobs, "SEVERAL", 2)
     monkeypatch.setattr(jobs, "MANY", 3)
+    monkeypatch.setattr(jobs, "ROUNDS", 2)
     if not with_peers:
         monkeypatch.setattr(jobs_peers, "PYTHON", tmp_path / "python")
     file = tmp_path / "figures.json"
