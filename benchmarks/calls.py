@@ -8,6 +8,7 @@ A peer does the same job with the same input. Fails only if a job's result is wr
 
 import argparse
 import compileall
+import math
 import re
 import shutil
 from collections.abc import Callable, Iterator, Mapping
@@ -135,7 +136,11 @@ def cells(row: Row, size: Size, usages: Usages) -> list[str]:
     def to_peer(figure: str) -> str:
         if not row.peer:
             return ""
-        ratios = {name: s[OURS][figure] / s[row.peer][figure] for name, s in usages.items()}
+        # A virtual machine can report no CPU time at all for a very short job.
+        ratios = {
+            name: sides[OURS][figure] / (sides[row.peer][figure] or math.nan)
+            for name, sides in usages.items()
+        }
         return listed(ratios, USUAL, NUMBER, BYTES)
 
     shown = f"{size.number:,} of {size.bytes:,} B" if size.bytes else f"{size.number:,}"

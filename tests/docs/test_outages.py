@@ -117,9 +117,9 @@ async def service_discovery(reader):
     await until(lambda: reader.printed)
     reader.cancel_at_end(reader.names["registration"])
     yield
-    await reader.next_write("/web/a")
+    await reader.next_write("/web")
     await reader.set("/web/b", "after")
-    await until(lambda: set(reader.names["services"]) == {"a", "b"})
+    await until(lambda: set(reader.names["services"].values()) == {"10.0.0.1:80", "after"})
 
 
 async def watcher(reader):

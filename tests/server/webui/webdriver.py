@@ -47,6 +47,8 @@ class Browser:
 
     def visit(self, url: str) -> None:
         self._send("Navigate", url=url)
+        # Firefox may respond while its new process still shows a blank page.
+        wait_until(url, lambda: self.run("return location.protocol") != "about:", TIMEOUT_S)
 
     def run(self, script: str, *args: object) -> object:
         return self._send("ExecuteScript", script=script, args=args)
