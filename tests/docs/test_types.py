@@ -48,7 +48,9 @@ def test_examples_pass_mypy(tmp_path):
     # These pages are typed into one session, which allows `await` and reuses names.
     for page in ("guide/python", "client", "cookbook", "queues"):
         blocks = markdown.parse((ROOT / "docs" / f"{page}.md").read_text("utf-8")).blocks
-        lines = [line for block in blocks if block.language == "python" for line in block.text]
+        # The examples for gunicorn are modules of their own, and Flask is not installed.
+        typed = [b for b in blocks if b.language == "python" and "@app." not in str(b.text)]
+        lines = [line for block in typed for line in block.text]
         source = "\n    ".join(["async def main() -> None:", *lines])
         (tmp_path / f"typed_in_{page.replace('/', '_')}.py").write_text(source)
     command = [sys.executable, "-m", "mypy", "--strict", *tmp_path.glob("*.py")]
