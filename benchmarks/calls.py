@@ -101,6 +101,7 @@ ROWS: Final = (
     Row("proxy GET", partial(jobs.proxy, method="GET"), UNITS, "etcd's proxy"),
     Row("proxy PUT", partial(jobs.proxy, method="PUT"), UNITS, "etcd's proxy"),
     Row("observer, start and GET", jobs.observer_reads, KEYS),
+    Row("recursive GET, 10 times", partial(jobs.listings, count=10), KEYS, "etcd"),
     Row("GET with a password", jobs.password, Size(5, 0), "etcd", (NUMBER,)),
     Row("kvraft backup", jobs.backup, KEYS, "etcd"),
     Row("kvraft restore", jobs.restore, KEYS, "etcd"),

@@ -387,6 +387,14 @@ def enable_auth(_: Bench, member: Member) -> None:
     send(member.client_url, [("PUT", "/v2/keys/key", "value=1")], PASSWORD)
 
 
+def listings(b: Bench, count: int) -> None:
+    """As a client that polls: the member has served the same listing before."""
+    check_keys(b, member := stored(b), ROOT)
+    request = "GET", f"/v2/keys{ROOT}?recursive=true&sorted=true", ""
+    with b.measuring(member):
+        send(member.client_url, [request] * count, at_once=1)
+
+
 def password(b: Bench) -> None:
     with b.measuring(member := b.member(enable_auth)):
         send(member.client_url, [("GET", "/v2/keys/key", "")] * b.size.number, PASSWORD)
