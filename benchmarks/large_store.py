@@ -11,7 +11,9 @@ from the end of one snapshot to the end of a later one. That figure needs no qui
 
 `--snapshots` measures the ways between the two instead, with one member. `etcdctl snapshot save`
 runs twice; the second time it is suspended until the overwrites are done. Then each server is
-restored from etcd's first file, and started. A stall is the longest wait of a probe.
+restored from etcd's first file, and started. A restore ends when the member serves a read, because
+the servers divide the work differently between the command and the start. A stall is the longest
+wait of a probe.
 """
 
 import argparse
@@ -358,9 +360,9 @@ def measure_restore(servers: Servers, server: str, file: Path) -> dict[str, floa
         member.start()
         wait_for_revision(member, 2)
         return {
-            "restore: time (s)": restored_s - began_s,
+            "restore: until the member serves (s)": time.monotonic() - began_s,
+            "restore: the command alone (s)": restored_s - began_s,
             "restore: peak RSS (MB)": peak_bytes / MB,
-            "restore and start: time (s)": time.monotonic() - began_s,
             "start: peak RSS (MB)": member.peak_resident_bytes() / MB,
         }
 
