@@ -37,7 +37,7 @@ PACKAGES: Final = "python openssl bzip2 libexpat libffi liblzma libmpdec libzlib
 SQLITE: Final = "libsqlite"
 NO_ICU: Final = "icu <0"
 # Only their licenses are used: the wheels from PyPI contain this code, but not all its licenses.
-LICENSES_ONLY: Final = ("bcrypt", "cryptography", "libuv", "yaml")
+LICENSES_ONLY: Final = ("bcrypt", "cryptography", "libuv", "yaml", "zlib-ng")
 # Replaces the installation prefix in all files. OpenSSL loads its configuration, modules and CAs
 # from there, so no user may be able to create it. Debian reserves this name for that purpose.
 NO_PREFIX: Final = b"/nonexistent"

@@ -27,9 +27,9 @@ log alone, not on how far compacted records have been freed, or on writes while 
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
-from zlib import crc32
 
 from msgpack import packb
+from zlib_ng.zlib_ng import crc32
 
 from kvraft.core.mvcc.auth import ROOT, Role, Token, User
 from kvraft.core.mvcc.keyspace import KeySpace

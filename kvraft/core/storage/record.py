@@ -36,7 +36,8 @@ from collections.abc import Iterator
 from enum import Enum
 from struct import Struct
 from typing import Final, NamedTuple
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 # `_HEAD` is the part of a header that `chain` and `check` cover: tag, length, position and crc.
 _HEAD: Final = Struct("<IIQI")
