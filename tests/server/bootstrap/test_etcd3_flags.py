@@ -26,6 +26,8 @@ from tests.server.bootstrap.helpers import parsed, shown
 from tests.server.transport.authority import Authority
 
 SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
+AES128, AES256 = "TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384"
+CHACHA20 = "TLS_CHACHA20_POLY1305_SHA256"
 # The keys and the kinds of values of etcd's sample file.
 SAMPLE = f"""\
 name: 'one'
@@ -509,6 +511,48 @@ def test_tls_restrictions_apply_in_both_directions(tmp_path, words, client_max, 
         else:
             with pytest.raises(ssl.SSLError):
                 handshake(*pair)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("suites", "configured", "offered", "expected"),
+    [
+        ("", "", [AES256, CHACHA20, AES128], AES128),
+        ("", "", [AES256, CHACHA20], AES256),
+        ("", "", [CHACHA20, AES128], CHACHA20),
+        (SUITE, "", [AES256, AES128], AES128),
+        (AES128, "", [AES256, AES128], AES128),
+        (AES256, "", [AES128, AES256], AES256),
+        ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", "", [AES128, AES256], AES256),
+        ("", f"{AES256}:{AES128}:{CHACHA20}", [CHACHA20, AES128, AES256], AES256),
+        ("", CHACHA20, [AES128, CHACHA20], CHACHA20),
+    ],
+)
+def test_tls_13_prefers_aes_128_unless_configured_otherwise(
+    tmp_path, suites, configured, offered, expected
+):
+    ca = Authority(tmp_path)
+    files = ca.issue("own", auth=False)
+    # OpenSSL reads its configuration once, so the server needs a process of its own.
+    (tmp_path / "openssl.cnf").write_text(
+        f"openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nCiphersuites={configured}"
+        if configured
+        else ""
+    )
+    code = f"""
+import ssl
+from {__name__} import Tls, handshake, parsed
+flags = {[f"--cert-file={files.cert_file}", f"--key-file={files.key_file}"]}
+server = Tls.load(parsed(*flags, "--cipher-suites={suites}").client_tls, peer=False)
+client = ssl.create_default_context(cafile={files.trusted_ca_file!r})
+client.verify_flags &= ~ssl.VERIFY_X509_STRICT
+client.set_ciphersuites({":".join(offered)!r})
+print(handshake(server.server_context(), client))
+"""
+    environ = os.environ | {"OPENSSL_CONF": str(tmp_path / "openssl.cnf")}
+    assert subprocess.check_output([sys.executable, "-c", code], env=environ).split() == [
+        expected.encode()
+    ]
 
 
 @pytest.mark.ci
