@@ -19,6 +19,7 @@ from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.lib.system import boot_time as boot_time
+from kvraft.lib.system.loops import wait_until_done
 
 # A key is refreshed this many times per TTL.
 # That leaves two refresh intervals for retries before the key is lost.
@@ -89,6 +90,7 @@ class Refresher:
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._next_refresh_s = sent_s + self._interval_s
         self._last_error = ""
+        self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
     def remaining_s(self) -> float:
@@ -96,15 +98,18 @@ class Refresher:
         return 0.0 if self.lost.is_set() else max(0.0, self.deadline_s - self._clock())
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run(), name=f"keep {self.key}")
+        # Most keys are released before their first refresh, and so need no task.
+        self._timer = asyncio.get_running_loop().call_later(self._pause_s(), self._start_task)
 
     async def stop(self) -> None:
         """Stop refreshing, without deleting the key."""
         self.on_lost = None
+        if self._timer is not None:
+            self._timer.cancel()
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
-            await asyncio.wait({task})
+            await wait_until_done(task)
 
     async def refresh(self) -> None:
         """Refresh now; sets `deadline_s`, or `lost`."""
@@ -137,11 +142,16 @@ class Refresher:
         if self.on_lost is not None:
             self.on_lost()
 
+    def _pause_s(self) -> float:
+        return max(0.0, min(self._next_refresh_s, self.deadline_s) - self._clock())
+
+    def _start_task(self) -> None:
+        self._task = asyncio.create_task(self._run(), name=f"keep {self.key}")
+
     async def _run(self) -> None:
         try:
             while not self.lost.is_set():
-                wake_s = min(self._next_refresh_s, self.deadline_s)
-                await asyncio.sleep(max(0.0, wake_s - self._clock()))
+                await asyncio.sleep(self._pause_s())
                 if self._clock() >= self.deadline_s:
                     detail = f": {self._last_error}" if self._last_error else ""
                     self.mark_lost(f"it could not be refreshed in time{detail}")
@@ -164,7 +174,7 @@ async def finish(cleanup: Awaitable[object], grace_period_s: float | None = None
     cancellation: asyncio.CancelledError | None = None
     while not task.done():
         try:
-            await asyncio.wait((task,))
+            await wait_until_done(task)
         except asyncio.CancelledError as error:
             if cancellation is None and grace_period_s is not None:
                 asyncio.get_running_loop().call_later(grace_period_s, task.cancel)
