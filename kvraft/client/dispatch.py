@@ -21,7 +21,6 @@ caller has allowed that with `hedging`.
 import asyncio
 import math
 import random
-from asyncio import FIRST_COMPLETED
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -36,6 +35,7 @@ from kvraft.client.responses import ApiResponse, Disposition, classify
 from kvraft.lib import system
 from kvraft.lib.http.lanes import TICK_S, Lanes
 from kvraft.lib.http.message import BodyTimeout
+from kvraft.lib.system.loops import wait_until_done
 
 # By default, a call tries all endpoints up to this many times, to outlast a brief failure.
 ROUNDS: Final = 3
@@ -205,11 +205,11 @@ class Dispatcher:
                     stall_s = after_s if urls else math.inf
                     attempt = self._attempt(url, call, 1, stall_s, sending)
                     attempts[asyncio.create_task(attempt)] = url
-                    await asyncio.wait((sending, *attempts), return_when=FIRST_COMPLETED)
-                await asyncio.wait(attempts, timeout=after_s, return_when=FIRST_COMPLETED)
+                    await wait_until_done(sending, *attempts)
+                await wait_until_done(*attempts, timeout_s=after_s)
                 if any(map(_has_failed_compare, attempts)):
                     # The first copy may be the cause, and its success saves a read and a write.
-                    await asyncio.wait(list(attempts)[:1], timeout=after_s)
+                    await wait_until_done(next(iter(attempts)), timeout_s=after_s)
                 overtaken = []
                 for task, url in list(attempts.items()):
                     if not task.done():

@@ -123,7 +123,8 @@ class DnsCache:
             cached = None
         future = asyncio.wrap_future(self._start_lookup(host))
         try:
-            await loops.wait_until_done(future, None if cached is None else DNS_REFRESH_WAIT_S)
+            limit_s = None if cached is None else DNS_REFRESH_WAIT_S
+            await loops.wait_until_done(future, timeout_s=limit_s)
             found = future.result() if future.done() else None
         finally:
             # Detach from the lookup, because this event loop may be closed before the thread

@@ -204,14 +204,12 @@ def read_console(stdin: TextIO, on_line: Callable[[str], None], on_eof: Callable
     threading.Thread(target=read, name="console", daemon=True).start()
 
 
-async def wait_until_done(future: asyncio.Future[Any], timeout_s: float | None = None) -> None:
-    """As `asyncio.wait` for one future, at a third of its cost.
+async def wait_until_done(*futures: asyncio.Future[Any], timeout_s: float | None = None) -> None:
+    """Wait until one of the futures is done, as `asyncio.wait` does, at a third of its cost.
 
     That function also leaves reference cycles if the waiting task is cancelled (gh-152569).
     """
-    if future.done():
-        return
-    loop = future.get_loop()
+    loop = asyncio.get_running_loop()
     woken: asyncio.Future[None] = loop.create_future()
 
     def wake(_: object = None) -> None:
@@ -219,10 +217,12 @@ async def wait_until_done(future: asyncio.Future[Any], timeout_s: float | None =
             woken.set_result(None)
 
     timer = None if timeout_s is None else loop.call_later(timeout_s, wake)
-    future.add_done_callback(wake)
+    for future in futures:
+        future.add_done_callback(wake)
     try:
         await woken
     finally:
-        future.remove_done_callback(wake)
+        for future in futures:
+            future.remove_done_callback(wake)
         if timer is not None:
             timer.cancel()

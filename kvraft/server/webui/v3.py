@@ -384,7 +384,7 @@ async def _leases(request: LeasesRequest, call: Call) -> list[bytes]:
     rows = await backend.run(_lease_rows(call, request.ids, search))
     if rows and backend.has_leader():
         query = backend.query_leases([int(row[0]) for row in rows[:MAX_LEASES]])
-        await loops.wait_until_done(query, backend.election_s)
+        await loops.wait_until_done(query, timeout_s=backend.election_s)
         if query.done() and isinstance(reply := query.result(), LeaseReply):
             for row, ttl_s in zip(rows, reply.ttls_s, strict=False):
                 row[1] = max(row[1], ttl_s)
