@@ -87,7 +87,9 @@ class BackgroundLoop:
         if self.closed:
             self._pending.discard(future)
             raise RuntimeError("this client or node is closed")
-        self._call_soon(lambda: asyncio.create_task(self._execute(function, future)))
+        self._call_soon(
+            lambda: asyncio.create_task(self._execute(function, future), eager_start=True)
+        )
 
     def close(self) -> None:
         """Run the `close_callbacks`, cancel all calls, and wait for the thread to exit."""

@@ -43,7 +43,7 @@ MAX_REDIRECTS: Final = 5
 # Concurrent connection attempts per endpoint. The handshakes share one CPU core, and each must
 # finish within the connect timeout.
 MAX_DIALS: Final = 8
-# The Host headers of this many servers are cached. A cluster has only a few servers.
+# The origins and Host headers of this many servers are cached. A cluster has only a few servers.
 MAX_ORIGINS: Final = 64
 # The first DNS lookup of a name gets this long, before the call's timeout starts. That is enough to
 # get past one dead name server.
@@ -101,7 +101,7 @@ class Http:
 
     def lanes(self, endpoint: str) -> Lanes:
         """Return the queue in which a request waits for its turn before `send`."""
-        return self._pool.lanes(_split_url(endpoint + "/")[0])
+        return self._pool.lanes(_origin(endpoint))
 
     async def close(self) -> None:
         """Close all connections; requests in flight fail, and so do those that are queued."""
@@ -141,7 +141,7 @@ class Http:
                 safe=not request.changes,
                 head_only=request.method == "HEAD",
                 receive=None if request.receiver is None else request.receiver(),
-                has_turn=f"{endpoint}/".startswith(f"{origin}/"),  # False after a redirect
+                has_turn=origin == _origin(endpoint),  # False after a redirect
             )
 
         status, headers, body = await self._send_with_redirects(endpoint, request, exchange)
@@ -214,6 +214,11 @@ class Http:
             headers.append(("Content-Type", request.content_type))
         body = request.body or (None if request.method in ("GET", "HEAD") else b"")
         return encode_request(request.method, target, headers, body)
+
+
+@lru_cache(MAX_ORIGINS)
+def _origin(endpoint: str) -> str:
+    return _split_url(endpoint + "/")[0]
 
 
 def _split_url(url: str) -> tuple[str, str]:

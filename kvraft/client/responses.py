@@ -19,8 +19,7 @@ After any of these failures a read goes to another endpoint. (etcd-2.3.8.md, sec
 """
 
 import json
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
@@ -87,14 +86,19 @@ class InvalidResponse(ClientError):
     """A response does not have the format of the API."""
 
 
-@contextmanager
-def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
-    """Convert `InvalidResponse` to OutcomeUnknown for a write, and to ReadFailed for a read."""
-    try:
-        yield
-    except InvalidResponse as error:
-        kind = OutcomeUnknown if changes else ReadFailed
-        raise kind(f"invalid response from {response.endpoint}: {error}") from error
+class parsing:
+    """Converts `InvalidResponse` to OutcomeUnknown for a write, and to ReadFailed for a read."""
+
+    def __init__(self, response: ApiResponse, changes: bool = False) -> None:
+        self._endpoint = response.endpoint
+        self._kind = OutcomeUnknown if changes else ReadFailed
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, InvalidResponse):
+            raise self._kind(f"invalid response from {self._endpoint}: {error}") from error
 
 
 # --- failures ---------------------------------------------------------------------------

@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from kvraft.client.codec import KEYS
 from kvraft.client.errors import OutcomeUnknown
 from kvraft.client.requests import key_target, value_bytes
 from kvraft.client.responses import Disposition, classify
@@ -32,8 +31,7 @@ type Outcome = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""
 
 _SUCCESS_PREFIX: Final = b'{"action":'  # how the response to a write begins
-# Most keys and values need no escaping, which these patterns detect quickly.
-_PLAIN_KEY: Final = re.compile(r"(?:/[\w:@-][\w:@.-]*+)+", re.ASCII).fullmatch
+# Most values need no escaping, which this pattern detects quickly.
 _PLAIN_VALUE: Final = re.compile(r"[\w.~-]*+", re.ASCII).fullmatch
 _FIRST_ERROR_STATUS: Final = 400
 _REDIRECTS: Final = range(300, _FIRST_ERROR_STATUS)
@@ -157,8 +155,8 @@ class BulkWriter:
         batch = _Batch(self._loop.create_future(), len(puts))
         writes = [_PendingWrite(batch, put) for put in puts]
         for each, (key, query, form, method) in zip(writes, puts, strict=True):
-            target = KEYS + key if _PLAIN_KEY(key) else key_target(key)
-            request = load_generator.write(server, target + query, form.encode("ascii"), method)
+            target = key_target(key) + query
+            request = load_generator.write(server, target, form.encode("ascii"), method)
             server.pool.send(server.url, each, request, safe=False)
         try:
             await asyncio.wait((batch.finished,), timeout=BULK_TIMEOUT_S)

@@ -1,7 +1,8 @@
 """How requests encode keys, values and parameters."""
 
 from functools import partial
-from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
+from itertools import product
+from urllib.parse import parse_qs, quote, unquote_to_bytes, urlsplit
 
 import pytest
 from hypothesis import given
@@ -33,6 +34,15 @@ def test_any_key_round_trips_through_the_request_target(key: str) -> None:
     assert query == "recursive=true"
     assert unquote_to_bytes(path).decode() == "/v2/keys" + key
     assert urlsplit("http://h" + target).path == path  # nothing in it ends the path early
+
+
+def test_every_short_key_is_cleaned_and_quoted() -> None:
+    for key in map("".join, product(("", *"/.a-%é\n"), repeat=4)):
+        if {".", ".."} & set(key.split("/")):
+            with pytest.raises(ValueError, match="not allowed as components"):
+                requests.key_target(key)
+        else:
+            assert requests.key_target(key) == "/v2/keys" + quote(requests.clean_key(key))
 
 
 @pytest.mark.ci

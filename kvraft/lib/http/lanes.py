@@ -23,10 +23,13 @@ import math
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Final
 
 # The lanes are checked for progress at this interval. One timer per request would cost far more.
 TICK_S: Final = 0.05
+
+_IN_FLIGHT: Final = attrgetter("in_flight")
 
 
 @dataclass
@@ -101,7 +104,7 @@ class Lanes:
         while ready := [lane for lane in lanes if lane.waiters and lane.in_flight < lane.width]:
             if self._capacity() <= self._admitted:
                 return
-            lane = min(ready, key=lambda each: each.in_flight)
+            lane = min(ready, key=_IN_FLIGHT)
             turn, _ = lane.waiters.popitem(last=False)
             if not turn.cancelled():
                 lane.in_flight += 1
