@@ -12,6 +12,8 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
+import msgspec
+
 # `fill_in_slices` escapes about this much at a time, so that other work can run in between. A slice
 # takes 0.2 ms for JSON text and 3 ms for random bytes.
 ESCAPE_SLICE_BYTES: Final = 64 << 10
@@ -21,15 +23,8 @@ PLACEHOLDER: Final = b"\0"
 # Up to this length, `escape` first checks with `_MARK_SPECIAL` whether a text needs any escaping.
 # For longer texts, that check saves no time.
 _SHORT_BYTES: Final = 256
-_QUOTE: Final = ord('"')
-_BACKSLASH: Final = ord("\\")
-_ESCAPES: Final[dict[bytes, bytes]] = {
-    **{bytes([byte]): b"\\u%04x" % byte for byte in (*range(0x20), *b"<>&")},
-    b"\n": b"\\n",
-    b"\r": b"\\r",
-    b"\t": b"\\t",
-}
-_NOT_IN_ESCAPES: Final = bytes(range(256)).translate(None, b"".join(_ESCAPES))
+_BACKSPACE: Final = ord("\b")
+_FORM_FEED: Final = ord("\f")
 # Maps every byte that may need escaping to another byte. Translating a string without such bytes
 # returns the same object, and is several times faster than any search.
 _MARK_SPECIAL: Final = bytes(
@@ -38,32 +33,28 @@ _MARK_SPECIAL: Final = bytes(
 
 
 def escape(text: bytes) -> bytes:
-    """Escape a string for JSON, without the quotes. Python runs only once per kind of byte."""
+    """Escape a string for JSON, without the quotes: msgspec's output, with Go's differences."""
     if len(text) <= _SHORT_BYTES and text.translate(_MARK_SPECIAL) is text:
         return text
-    special = text.translate(None, _NOT_IN_ESCAPES)
-    if _BACKSLASH in text:
-        text = text.replace(b"\\", b"\\\\")
-    if _QUOTE in text:
-        text = text.replace(b'"', b'\\"')
-    while special:
-        byte = special[:1]
-        text = text.replace(byte, _ESCAPES[byte])
-        special = special.translate(None, byte)
-    return text if text.isascii() else _escape_non_ascii(text)
-
-
-def _escape_non_ascii(text: bytes) -> bytes:
     try:
         decoded = text.decode()
+        escaped = msgspec.json.encode(decoded)
     except UnicodeDecodeError:
+        # Latin-1 carries each byte through msgspec, which accepts only valid text.
+        escaped = msgspec.json.encode(text.decode("latin-1")).decode().encode("latin-1")
         # Each undecodable byte becomes a lone surrogate, which the encoder replaces with a `?`.
-        decoded = text.replace(b"?", PLACEHOLDER).decode("utf-8", "surrogateescape")
-        text = decoded.encode("utf-8", "replace").replace(b"?", b"\\ufffd")
-        text = text.replace(PLACEHOLDER, b"?")
+        decoded = escaped.replace(b"?", PLACEHOLDER).decode("utf-8", "surrogateescape")
+        escaped = decoded.encode("utf-8", "replace").replace(b"?", b"\\ufffd")
+        escaped = escaped.replace(PLACEHOLDER, b"?")
+
+    if _BACKSPACE in text or _FORM_FEED in text:
+        # Hide the escaped backslashes, because a `b` or an `f` may follow them.
+        escaped = escaped.replace(b"\\\\", PLACEHOLDER).replace(b"\\b", b"\\u0008")
+        escaped = escaped.replace(b"\\f", b"\\u000c").replace(PLACEHOLDER, b"\\\\")
     if "\u2028" in decoded or "\u2029" in decoded:
-        text = text.replace(b"\xe2\x80\xa8", b"\\u2028").replace(b"\xe2\x80\xa9", b"\\u2029")
-    return text
+        escaped = escaped.replace(b"\xe2\x80\xa8", b"\\u2028").replace(b"\xe2\x80\xa9", b"\\u2029")
+    escaped = escaped[1:-1].replace(b"&", b"\\u0026")
+    return escaped.replace(b"<", b"\\u003c").replace(b">", b"\\u003e")
 
 
 def fill_in_slices(

@@ -46,7 +46,7 @@ def escape_each_character(text):
 
 def random_texts(count):
     rng = random.Random(1)
-    parts = [each.encode() for each in 'au?"\\<>&\0\b\n\r\t\x7f%é世\u2028\u2029\ufffd\U0001f600']
+    parts = [each.encode() for each in 'bfu?"\\<>&\0\b\f\n\r\t\x7f%é世\u2028\u2029\ufffd😀']
     parts += [b"\x80", b"\xe2\x80", b"\xed\xa0\x80", b"\xf0\x9f", b"\xc0\xaf"]
     for _ in range(count):
         alphabet = rng.sample([*parts, rng.randbytes(4)], rng.randint(1, 6))
@@ -54,7 +54,7 @@ def random_texts(count):
 
 
 def test_escaping_equals_that_of_each_character():
-    for text in (bytes(range(256)), *random_texts(1000)):
+    for text in (bytes(range(256)), bytes(range(128)), b"\\b\\\b\\f\\\f", *random_texts(1000)):
         assert escape(text) == escape_each_character(text), text
 
 
