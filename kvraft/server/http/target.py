@@ -19,6 +19,7 @@ MAX_REDIRECT_BYTES: Final = 64 << 10
 
 # This is an int for speed: `in` with a bytes operand raises and catches an error internally.
 PERCENT: Final = ord("%")
+_EQUALS: Final = ord("=")
 IN_PATH: Final = bytes.maketrans(b"%", b"=")
 IN_FORM: Final = bytes.maketrans(b"%+", b"= ")
 
@@ -32,6 +33,9 @@ def percent_decode(text: bytes, notation: bytes = IN_PATH) -> bytes | None:
     """
     escaped = text.replace(b"=", b"%3D").replace(b"\r", b"%0D").replace(b"\n", b"%0A")
     decoded = a2b_qp(escaped.translate(notation))
+    # A malformed escape leaves a `=`, unless it is the last byte. Counting is as slow as decoding.
+    if _EQUALS not in decoded and not text.endswith(b"%"):
+        return decoded
     return decoded if len(decoded) == len(escaped) - 2 * escaped.count(PERCENT) else None
 
 
