@@ -7,7 +7,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.server.api.params import FORM
 from kvraft.server.http.limits import PARSE_SLICE_BYTES
 from tests.server.api.wire import Wire
-from tests.support.raw_http import HOST, put
+from tests.support.raw_http import FORM_TYPE, HOST, put
 
 JSON = b"application/json"
 TEXT = b"text/plain"
@@ -33,12 +33,12 @@ def outcome(method, query, body=b"", content_type=FORM, stored=b"ann"):
     plain = b"%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body)
     pieces = [piece for piece in (body[:3], body[3:]) if piece] + [b""]
     chunks = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
-    cached = put(b"", body).removeprefix(b"PUT ").removesuffix(body)
+    cached = (b" HTTP/1.1\r\n%b%bContent-Length" % (HOST, FORM_TYPE), b"\r\n")
     found = set()
     for data, header_cache in (
-        (plain, {}),
-        (plain, {cached: len(body)}),
-        (head + b"Transfer-Encoding: chunked\r\n\r\n" + chunks, {}),
+        (plain, []),
+        (plain, [cached]),
+        (head + b"Transfer-Encoding: chunked\r\n\r\n" + chunks, []),
     ):
         wire = Wire()
         wire.port.header_cache.update(header_cache)

@@ -3,6 +3,7 @@
 import logging
 import random
 import re
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ SEEN_BEFORE = [
     WITH_LENGTH + b"x",
     CHUNKED + b"0\r\n\r\n",
     get(KEY, b"Content-Length: 0"),
+    request(b"PUT", KEY, b"value=1", b"X-Seven: 7"),
 ]
 
 
@@ -65,6 +67,11 @@ def responses_to(pieces, *, cached):
         [get(KEY, FORM_TYPE[:-2], b"Content-Length: 7") + b"value=4", get(KEY)],
         [request(b"PUT", KEY, None, b"Content-Length: 0"), get(KEY)],
         [request(b"PUT", KEY, b"value=5", b"Content-Type: text/plain"), get(KEY)],
+        [put(KEY, b"value=" + b"%22" * size) for size in (0, 700, 5400, 5500, 1)],
+        [put(KEY, b""), put(KEY, b"value=22").replace(b": 8", b": 08"), get(KEY)],
+        [put(KEY, b"value=2") + b"2", get(KEY)],
+        [put(KEY, b"value=2").replace(b": 7\r\n", b""), get(KEY)],
+        [request(b"PUT", KEY, b"value=2", b"X-Seven: 8") + b"2", get(KEY)],
     ],
 )
 def test_cached_headers_change_no_response(pieces):
@@ -101,11 +108,19 @@ def test_unexpected_error_aborts_the_connection_and_is_logged_on_both_paths(
     assert all("injected" in str(record.exc_info) for record in caplog.records)
 
 
+def test_writes_of_another_size_skip_the_parser(wire, client, monkeypatch):
+    client.round_trip(put(KEY, b"value=1"))
+    monkeypatch.setattr("kvraft.server.http.connection.HttpRequestParser", lambda _: Mock())
+    for size in (0, 10, 3000, 16_000):
+        value = b"x" * size
+        assert b'"value":"%b"' % value in wire.client().round_trip(put(KEY, b"value=" + value))
+
+
 def test_header_cache_is_limited(wire, client):
     for number in range(1000):
         client.round_trip(get(KEY, b"X-Number: %d" % number))
     assert 0 < len(wire.port.header_cache) <= 256
-    before = dict(wire.port.header_cache)
+    before = set(wire.port.header_cache)
     client.round_trip(get(KEY, b"X-Long: " + b"x" * 2000))
     assert wire.port.header_cache == before
     assert b" HTTP/1.1\r\n%bX-Number: 999\r\n\r\n" % HOST in before
