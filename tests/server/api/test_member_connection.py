@@ -109,7 +109,8 @@ def test_unexpected_error_aborts_the_connection_and_is_logged_on_both_paths(
 
 
 def test_writes_of_another_size_skip_the_parser(wire, client, monkeypatch):
-    client.round_trip(put(KEY, b"value=1"))
+    for _ in range(2):  # the first request makes its host known
+        client.round_trip(put(KEY, b"value=1"))
     monkeypatch.setattr("kvraft.server.http.connection.HttpRequestParser", lambda _: Mock())
     for size in (0, 10, 3000, 16_000):
         value = b"x" * size
