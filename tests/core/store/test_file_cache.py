@@ -1,6 +1,9 @@
 """The cache of encoded files changes no document, and is bounded."""
 
+import json
 import random
+
+import pytest
 
 from kvraft.core.store.event import node_json
 from kvraft.core.store.file_cache import MAX_CACHE_BYTES, FileCache
@@ -66,3 +69,23 @@ def test_orders_count_towards_the_limit_of_the_cache():
     assert MAX_CACHE_BYTES / 2 < max(sizes) <= MAX_CACHE_BYTES
     cache.sort([File(b"%50000d" % n, b"", 1, 1, 0) for n in range(100)])
     assert cache.size_bytes == sizes[-1]
+
+
+@pytest.mark.parametrize("ttl", [None, 5])
+def test_a_listing_beyond_the_cache_has_the_same_document_and_evicts_nothing(ttl):
+    store, value = Store(), b"v" * 20_000
+    store.set_offset(3 * SECOND)
+    paths = [b"/%d/<%02d>" % (n // 40, 39 - n % 40) for n in range(MAX_CACHE_BYTES // 30_000)]
+    for path in paths:
+        store.apply(Request(Op.SET, path, value, ttl_seconds=ttl))
+    cache, other = store.views.file_cache, File(b"a", b"v", 1, 1, 0)
+    text, sizes = cache.json(b"/", other, 0), set()
+    for _ in range(2):
+        document = b"".join(store.get_body(b"/", True, True, SECOND).json_chunks(100))
+        sizes.add(cache.size_bytes)
+    assert cache.json(b"/", other, 0) is text
+    assert MAX_CACHE_BYTES / 2 < sizes.pop() < MAX_CACHE_BYTES
+    assert not sizes
+    nodes = [node for each in json.loads(document)["node"]["nodes"] for node in each["nodes"]]
+    bodies = [store.get_body(path, False, False, SECOND) for path in sorted(paths)]
+    assert nodes == [json.loads(body)["node"] for body in bodies]
