@@ -7,6 +7,7 @@ with 0 if it is pid 1.
 Imports take most of the startup time, so each subcommand imports only its own modules.
 """
 
+import atexit
 import gc
 import os
 import sys
@@ -50,6 +51,11 @@ def main(argv: list[str] | None = None) -> None:
     if words and words[0] in TOOLS:
         system.exit_if(system.unix_only(f"kvraft {words[0]}"))
         gc.set_threshold(_TOOLS_GC_THRESHOLD)
+        if argv is None:  # the process is ours
+            # Each of these commands uses less than half of the modules that they import together.
+            sys.set_lazy_imports("all")
+            # Otherwise the exit would scan and free every module, and a store that was loaded.
+            atexit.register(gc.freeze)
         sys.exit(COMMANDS[words[0]](words[1:]))
     if words and words[0] == INIT:
         system.exit_if(system.unix_only("kvraft init"))

@@ -102,3 +102,20 @@ def test_member_does_not_import_optional_modules_at_startup(tmp_path: Path) -> N
         " kvraft.server.bootstrap.running_cluster kvraft.tools"
     )
     assert not modules.intersection(unused.split())
+
+
+@pytest.mark.ci
+def test_backup_and_restore_import_only_the_modules_that_they_use(tmp_path: Path) -> None:
+    def modules_of(*words: str | Path) -> set[str]:
+        command, environment = (*KVRAFT, *words), os.environ | TRACE_IMPORTS
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+        return loaded(done.stderr)
+
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        (member,) = cluster.start().members
+        modules = modules_of("backup", "--endpoint", member.client_url, "--out", tmp_path / "file")
+    assert "kvraft.tools.admin.download" in modules
+    assert not modules.intersection(("asyncio", "kvraft.tools.admin.new_cluster"))
+    modules = modules_of("restore", tmp_path / "file", "--data-dir", tmp_path / "restored")
+    assert "kvraft.tools.admin.new_cluster" in modules
+    assert "kvraft.tools.admin.key_copy" not in modules

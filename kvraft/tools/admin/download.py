@@ -7,12 +7,12 @@ import json
 import logging
 import math
 import re
-import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, nullcontext
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
+lazy import ssl
 
 from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.errors import KvraftError
@@ -63,7 +63,7 @@ class BackupSource(NamedTuple):
 
     endpoints: Sequence[str]
     user: str = ""  # name:password
-    context: ssl.SSLContext | None = None
+    context: "ssl.SSLContext | None" = None  # noqa: UP037
     # If `local` is true, the member sends its local state, even if the cluster has no leader.
     local: bool = False
     # `timeout_s` applies separately to connecting, the TLS handshake and the wait for the headers.
