@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from msgpack import packb
+from msgpack import Packer
 from zlib_ng.zlib_ng import crc32
 
 from kvraft.core.mvcc.auth import ROOT, Role, Token, User
@@ -173,12 +173,12 @@ def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:
 
     It covers the history too, so it changes with a compaction.
     """
-    compacted, checksum = keyspace.compacted, 0
+    compacted, checksum, pack = keyspace.compacted, 0, Packer().pack
     keyspace.pin(compacted)
     try:
         for records in _record_groups(keyspace, compacted, revision):
             if records:
-                checksum = crc32(packb(records), checksum)
+                checksum = crc32(pack(records), checksum)
             yield
     finally:
         keyspace.unpin(compacted)

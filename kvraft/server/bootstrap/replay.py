@@ -8,18 +8,16 @@ import random
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import chain
-from typing import Any, Final, NamedTuple
-
-from msgpack import unpackb
+from typing import Final, NamedTuple
 
 from kvraft.core.raft.backlog import Backlog, LogReader
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import Replica, ReplicaSettings
-from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.core.store.node import Directory
 from kvraft.core.store.request import Request, decode_request, op_of
-from kvraft.core.store.snapshot import APP_STATE_CHUNK, NODES_CHUNK, PAUSE_CHUNK
+from kvraft.core.store.snapshot import APP_STATE_CHUNK, PAUSE_CHUNK, kind_of
 from kvraft.core.store.store import Store
 from kvraft.errors import StorageError
 from kvraft.lib.clock import ManualClock
@@ -170,32 +168,28 @@ def committed_index(recovered: Recovered, store: Store, log_reader: LogReader | 
     return commit
 
 
-def summarize(chunks: Iterable[bytes]) -> StoreSummary:
-    """Summarize the chunks of a snapshot, which must already be verified."""
-    keys = directories = with_ttl = 0
+def digest_of(chunks: Iterable[bytes]) -> bytes:
+    """Hash the verified chunks of a snapshot, as `Store.digest` hashes its store."""
     digest = sha256()
     for chunk in chunks:
-        if chunk in (b"", PAUSE_CHUNK):
-            continue
-        kind, *parts = unpackb(chunk)
-        if kind == APP_STATE_CHUNK:
-            continue  # its bytes may differ between equal members
-        digest.update(chunk)
-        if kind != NODES_CHUNK:
-            continue
-        rows: list[Any] = parts[0]
-        for row in rows:
-            if row is not None:
-                is_file = len(row) == 5
-                keys += is_file
-                directories += not is_file
-                with_ttl += row[-1] != 0
-    return StoreSummary(keys, directories, with_ttl, digest.digest())
+        # The application's bytes may differ between equal members.
+        if chunk != PAUSE_CHUNK and kind_of(chunk) != APP_STATE_CHUNK:
+            digest.update(chunk)
+    return digest.digest()
 
 
-def summarize_store(store: Store) -> StoreSummary:
-    """Summarize a store; members with equal stores get the same digest."""
-    return summarize(store.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES))
+def summarize_store(store: Store, digest: bytes | None = None) -> StoreSummary:
+    """Summarize a store. Pass its `digest` if that is already known."""
+    keys = with_ttl = 0
+    directories = [store.root]
+    for directory in directories:  # grows during the walk
+        for node in directory.children.values():
+            with_ttl += node.expiration_ns != 0
+            if isinstance(node, Directory):
+                directories.append(node)
+            else:
+                keys += 1
+    return StoreSummary(keys, len(directories) - 1, with_ttl, digest or store.digest())
 
 
 def _evicted_entries(recovered: Recovered, log_reader: LogReader) -> Iterator[Entry]:

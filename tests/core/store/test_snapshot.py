@@ -9,7 +9,7 @@ from msgpack import packb, unpackb
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import HISTORY_EVENTS, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.snapshot import Restorer, with_records
+from kvraft.core.store.snapshot import Restorer, kind_of, with_records
 from kvraft.core.store.store import Store
 from tests.core.store.drive import (
     NOW,
@@ -253,6 +253,12 @@ def test_with_records_changes_only_the_records(seed: int) -> None:
     assert chunks_of(other, SNAPSHOT_CHUNK_NODES) == list(with_records(chunks, edit))
 
 
+def test_kind_is_read_in_any_encoding() -> None:
+    longest = b"\xdd\0\0\0\2\xcf" + (3).to_bytes(8) + packb([None])
+    for chunk in [*chunks_of(populated_store(), 5), longest]:
+        assert kind_of(chunk) == unpackb(chunk)[0]
+
+
 @pytest.mark.parametrize("chunk", [b"", b"\xc1", packb(7), packb([1, 5])])
 def test_with_records_rejects_invalid_chunks(chunk: bytes) -> None:
     with pytest.raises(CorruptSnapshot):
@@ -261,6 +267,6 @@ def test_with_records_rejects_invalid_chunks(chunk: bytes) -> None:
 
 def test_lack_of_memory_is_not_taken_for_corruption(unaffordable: bytes) -> None:
     with pytest.raises(MemoryError):
-        list(with_records([unaffordable], lambda records: records))
+        list(with_records([b"\x92\x01" + unaffordable], lambda records: records))
     with pytest.raises(MemoryError):
         Restorer().feed(unaffordable)
