@@ -31,6 +31,8 @@ WHOLE_BUILD = (
     "tests/system/integration/test_smoke.py",
     "tests/system/integration/test_snapshot_transfer.py",
     "tests/system/packaging/test_compiled.py",
+    "tests/tools/admin/test_etcd_export.py",
+    "tests/tools/admin/test_etcd_v3.py",
 )
 
 

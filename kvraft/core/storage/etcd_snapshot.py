@@ -16,7 +16,6 @@ etcd never removes that bucket, so it is outdated in any database that etcd has 
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
-from heapq import heappop, heappush, heapreplace
 from typing import Final, NamedTuple, cast
 
 from kvraft.core.mvcc import snapshot as sections
@@ -30,6 +29,7 @@ from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.storage import etcd_buckets as etcd
 from kvraft.core.storage.backups import UNSUPPORTED, BackupInfo, decode_info, encode_info
 from kvraft.core.storage.etcd_buckets import REVISION_NAME, SEPARATOR, UINT64
+from kvraft.core.storage.etcd_records import merge, record_items
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.snapshot import Restorer, SnapshotView
@@ -85,8 +85,7 @@ class EtcdSnapshot:
             if not piece:
                 yield b""
             while buffer and len(buffer) >= min(BLOB_BYTES, self.remaining_bytes):
-                blob = bytes(buffer[:BLOB_BYTES])
-                del buffer[:BLOB_BYTES]
+                blob = buffer.take_bytes(min(BLOB_BYTES, len(buffer)))
                 digest.update(blob)
                 self.remaining_bytes -= len(blob)
                 yield blob
@@ -171,7 +170,7 @@ class _V3Buckets:
     def buckets(self) -> dict[bytes, Callable[[], Items]]:
         """Return etcd's buckets, which can be read after `collect`."""
         return {
-            etcd.KEYS: self._key_items,
+            etcd.KEYS: lambda: record_items(self.records, self._revision),
             etcd.META: self._meta_items,
             etcd.LEASES: lambda: _table_items(self._leases, _lease_key, _encode_lease),
             etcd.AUTH: self._auth_items,
@@ -180,22 +179,6 @@ class _V3Buckets:
             etcd.ALARMS: lambda: sorted((encode(alarm), b"") for alarm in self._alarms),
             **dict.fromkeys(_MEMBERSHIP_BUCKETS, list),
         }
-
-    def _key_items(self) -> Items:
-        revision = position = 0
-        for record in _merge(self.records, MOD_REVISION):
-            if record is None:
-                yield None
-                continue
-            position = position + 1 if record.mod_revision == revision else 0
-            revision = record.mod_revision
-            name = REVISION_NAME.pack(revision, SEPARATOR, position)
-            if record.version:
-                yield name, encode(record)
-            else:
-                yield name + etcd.TOMBSTONE_MARK, encode(KeyValue(record.key))
-        if revision < self._revision:  # `etcdutl --bump-revision` counts from the last name
-            yield REVISION_NAME.pack(self._revision, SEPARATOR, 0), b""
 
     def _meta_items(self) -> Items:
         if self._compacted:
@@ -208,27 +191,10 @@ class _V3Buckets:
         yield etcd.AUTH_REVISION, UINT64.pack(self._auth_revision)
 
 
-def _merge[T](runs: list[list[T]], key: Callable[[T], int | bytes]) -> Iterator[T | None]:
-    """Merge sorted runs stably. None is a pause: `heapq.merge` would visit all runs at once."""
-    # Each item of the heap is a row's key, the number of its run, and its position in that run.
-    heap: list[tuple[int | bytes, int, int]] = []
-    for number, run in enumerate(runs):
-        heappush(heap, (key(run[0]), number, 0))
-        yield None
-    while heap:
-        _, number, position = heap[0]
-        run = runs[number]
-        yield run[position]
-        if position + 1 < len(run):
-            heapreplace(heap, (key(run[position + 1]), number, position + 1))
-        else:
-            heappop(heap)
-
-
 def _table_items[T](
     runs: list[list[T]], key: Callable[[T], bytes], value: Callable[[T], bytes]
 ) -> Items:
-    return (None if row is None else (key(row), value(row)) for row in _merge(runs, key))
+    return (None if row is None else (key(row), value(row)) for row in merge(runs, key))
 
 
 def _lease_key(lease: Lease) -> bytes:

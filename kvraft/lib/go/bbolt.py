@@ -141,7 +141,7 @@ class Reader:
     def _walk(self, root: _Page, start: bytes, flags: int) -> Iterator[Item]:
         for leaf in self._leaves(root, start, None, flags, 0):
             if leaf.items and leaf.items[0][1] < start:
-                yield from (item for item in leaf.items if item[1] >= start)
+                yield from [item for item in leaf.items if item[1] >= start]
             else:
                 yield from leaf.items
 

@@ -16,16 +16,14 @@ from kvraft.core.mvcc.auth import ROOT, Role, User
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.keyspace import KeySpace
 from kvraft.core.mvcc.leases import MAX_TTL_S
-from kvraft.core.mvcc.messages import READ, READWRITE, AlarmMember, KeyValue, Permission
-from kvraft.core.mvcc.snapshot import SECTION_ROWS
+from kvraft.core.mvcc.messages import READ, READWRITE, AlarmMember, Permission
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.storage import etcd_buckets as etcd
+from kvraft.core.storage.etcd_records import MAX_REVISION, History, decode_item, revision_of
 from kvraft.core.storage.etcd_snapshot import EXTRA_BUCKET, CompleteBackup, read_backup
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.lib import protobuf
 from kvraft.lib.go import bbolt
 from kvraft.lib.go.bbolt import FormatError, Item
-from kvraft.lib.protobuf import DecodeError, Message
 from kvraft.lib.quoting import one_line
 from kvraft.tools.admin.etcd_files import Progress
 
@@ -45,11 +43,6 @@ _MIN_BATCH_ITEMS: Final = 100
 # The limit on attempts to read while etcd is running. A commit forces another attempt at the
 # current batch, and a compaction forces another attempt at the whole file.
 _MAX_ATTEMPTS: Final = 200
-# The limit on fields in one protobuf message. A role at kvraft's size limit has about 16,000.
-_MAX_FIELDS: Final = 100_000
-# Key revisions, the auth revision and the consistent index must be below this limit.
-# That leaves half of the positive int64 range for later writes.
-_MAX_REVISION: Final = 1 << 62
 
 _HASH_BYTES: Final = 32
 _AUTH_BUCKETS: Final = frozenset((etcd.AUTH, etcd.USERS, etcd.ROLES))
@@ -192,7 +185,7 @@ class _Loader:
         """Return None if etcd has compacted meanwhile."""
         batch = self._stable_batch(b"")
         reader, marks = self._reader, _compaction_marks(batch.meta)
-        history = _History(max(marks))
+        history = History(max(marks))
         while True:
             history.add(batch.items)
             if batch.tables is not None:
@@ -239,79 +232,25 @@ class _Loader:
         )
 
 
-class _History:
-    """Collects the records that a compaction keeps, also if etcd has not finished it."""
-
-    def __init__(self, compacted: int) -> None:
-        self.compacted = compacted
-        self.revision = max(1, compacted)
-        self._older: dict[bytes, KeyValue] = {}  # each key's state before `compacted`
-        self._newer: list[KeyValue] = []
-
-    def add(self, items: list[Item]) -> None:
-        for offset, name, value in items:
-            is_tombstone = name[etcd.REVISION_NAME.size :] == etcd.TOMBSTONE_MARK
-            revision = _revision(offset, name[:-1] if is_tombstone else name)
-            self.revision = max(self.revision, revision)
-            # `etcdutl snapshot restore --bump-revision` writes an empty record.
-            if not (value or is_tombstone):
-                continue
-            record = _decode(KeyValue, offset, value)
-            if is_tombstone:
-                is_valid = not (record.version or record.value)
-                record = KeyValue(record.key, mod_revision=revision)
-            else:
-                is_valid = record.version > 0 and 0 < record.create_revision <= revision
-            if not (is_valid and record.key and record.mod_revision == revision > 0):
-                raise FormatError(offset, f"the record of revision {revision} is invalid")
-            if revision >= self.compacted:
-                self._newer.append(record)
-            elif is_tombstone:
-                self._older.pop(record.key, None)
-            else:
-                self._older[record.key] = record
-
-    def take(self) -> list[KeyValue]:
-        """Return the records in the order of kvraft's snapshots, and forget them."""
-        records = sorted(self._older.values(), key=attrgetter("key")) + self._newer
-        self._older, self._newer = {}, []
-        return records
-
-
-def _build(history: _History, meta: dict[bytes, Item], tables: dict[bytes, list[Item]]) -> Database:
+def _build(history: History, meta: dict[bytes, Item], tables: dict[bytes, list[Item]]) -> Database:
     store = MvccStore(KeySpace(history.revision, history.compacted))
     database = Database(store, _integer(meta, etcd.CONSISTENT_INDEX, 8))
     for offset, name, value in tables[etcd.LEASES]:
-        lease = _decode(etcd.StoredLease, offset, value)
+        lease = decode_item(etcd.StoredLease, offset, value)
         is_named = name == etcd.INT64.pack(lease.id)
         if not (is_named and lease.id and lease.ttl_s <= MAX_TTL_S):
             raise FormatError(offset, "the record of a lease is invalid")
         store.leases.renew(lease.id, max(lease.ttl_s, 1))
-    store.alarms = [_decode(AlarmMember, offset, name) for offset, name, _ in tables[etcd.ALARMS]]
+    store.alarms = [
+        decode_item(AlarmMember, offset, name) for offset, name, _ in tables[etcd.ALARMS]
+    ]
     _load_auth(database, tables)
-    records = history.take()
-    _detach_missing_leases(database, records)
-    for start in range(0, len(records), SECTION_ROWS):
-        store.keyspace.extend(records[start : start + SECTION_ROWS])
-    return database
-
-
-def _detach_missing_leases(database: Database, records: list[KeyValue]) -> None:
-    """Bugs of etcd leave keys without their lease. They never expire there either."""
-    leases = database.store.leases.by_id
-    positions: dict[bytes, int] = {}
-    for position, record in enumerate(records):
-        if record.lease and record.lease not in leases:
-            positions[record.key] = position
-        elif positions:
-            positions.pop(record.key, None)
-    for position in positions.values():
-        records[position] = records[position]._replace(lease=0)
-    if positions:
+    if detached := history.move_to(store.keyspace, store.leases.by_id):
         database.notes.append(
-            f"v3 keys whose lease is missing ({len(positions)}), such as {min(positions)!r}, are"
+            f"v3 keys whose lease is missing ({len(detached)}), such as {min(detached)!r}, are"
             " kept without a lease; as in etcd, they never expire"
         )
+    return database
 
 
 def _load_auth(database: Database, tables: dict[bytes, list[Item]]) -> None:
@@ -324,14 +263,14 @@ def _load_auth(database: Database, tables: dict[bytes, list[Item]]) -> None:
     # A snapshot takes revision 1 to mean that auth was never used.
     auth.revision = max(_integer(settings, etcd.AUTH_REVISION, 8), 2 if tables[etcd.USERS] else 1)
     for offset, name, value in tables[etcd.ROLES]:
-        role = _decode(_RawRole, offset, value)
+        role = decode_item(_RawRole, offset, value)
         is_known = all(READ <= each.access <= READWRITE for each in role.permissions)
         if role.name != name or not is_known:
             raise FormatError(offset, "the record of a role is invalid")
         text = _auth_name(database, "role", name)
         auth.put_role(Role(text, tuple(sorted(role.permissions, key=attrgetter("key")))))
     for offset, name, value in tables[etcd.USERS]:
-        user = _decode(_RawUser, offset, value)
+        user = decode_item(_RawUser, offset, value)
         if user.name != name:
             raise FormatError(offset, "the record of a user is invalid")
         text = _auth_name(database, "user", name)
@@ -368,27 +307,12 @@ def _by_key(items: list[Item]) -> dict[bytes, Item]:
 def _compaction_marks(meta: dict[bytes, Item]) -> list[int]:
     """Return the revisions of the scheduled and of the finished compaction; 0 for none."""
     items = map(meta.get, (etcd.SCHEDULED_COMPACTION, etcd.FINISHED_COMPACTION))
-    return [0 if item is None else _revision(item[0], item[-1]) for item in items]
-
-
-def _revision(offset: int, name: bytes) -> int:
-    if len(name) == etcd.REVISION_NAME.size:
-        revision, separator, _ = etcd.REVISION_NAME.unpack(name)
-        if separator == etcd.SEPARATOR and 0 <= revision < _MAX_REVISION:
-            return int(revision)
-    raise FormatError(offset, "invalid revision")
+    return [0 if item is None else revision_of(item[0], item[-1]) for item in items]
 
 
 def _integer(bucket: dict[bytes, Item], name: bytes, size: int) -> int:
     offset, _, value = bucket.get(name, (0, name, bytes(size)))
     number = int.from_bytes(value, "big")
-    if len(value) != size or number >= _MAX_REVISION:
+    if len(value) != size or number >= MAX_REVISION:
         raise FormatError(offset, f"invalid {name.decode()}")
     return number
-
-
-def _decode[M: Message](message: type[M], offset: int, data: bytes) -> M:
-    try:
-        return protobuf.decode(message, data, _MAX_FIELDS)
-    except DecodeError as error:
-        raise FormatError(offset, f"cannot decode a record: {error}") from None
