@@ -203,8 +203,10 @@ def _parse(body: bytes, what: str) -> tuple[str, KeyNode, KeyNode | None]:
 def _key_node(*fields: Any) -> KeyNode:
     key, value, is_dir, created, modified, ttl, expiration, nodes = fields
     key = "/" if key is None else key  # the root has no key
-    indices = created or 0, modified or 0
-    return KeyNode(key, value, bool(is_dir), *indices, ttl, expiration or None, tuple(nodes or ()))
+    nodes = tuple(nodes) if nodes else ()
+    return KeyNode(
+        key, value, is_dir or False, created or 0, modified or 0, ttl, expiration or None, nodes
+    )
 
 
 _KEY_NODES: Final = codec.NodeParser(KeyNode, _key_node)

@@ -23,13 +23,10 @@ import math
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import Final
 
 # The lanes are checked for progress at this interval. One timer per request would cost far more.
 TICK_S: Final = 0.05
-
-_IN_FLIGHT: Final = attrgetter("in_flight")
 
 
 @dataclass
@@ -54,7 +51,7 @@ class Lanes:
         # run yet.
         self._admitted = 0
         self._clock_s = 0.0  # advances only with the ticks
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None  # runs while any request waits
 
     async def enter(self, kind: Hashable, width: float, stall_s: float) -> tuple[bool, float]:
         """Wait for a turn, unless the lane stalls for `stall_s`.
@@ -64,8 +61,11 @@ class Lanes:
         """
         lane = self._lanes.get(kind) or self._lanes.setdefault(kind, _Lane(width))
         turn, since_s = self._loop.create_future(), self._clock_s
-        lane.waiters[turn] = since_s, stall_s
-        self._admit()
+        if self._timer is None and lane.in_flight < lane.width and self._has_capacity():
+            self._grant(lane, turn)
+        else:
+            lane.waiters[turn] = since_s, stall_s
+            self._admit()
         try:
             if turn.done():
                 # Yield even though the turn has come. Thousands of other tasks may be starting, and
@@ -89,7 +89,8 @@ class Lanes:
         lane.in_flight -= 1
         if served:
             lane.progress_s = self._clock_s
-        self._admit()
+        if self._timer is not None:
+            self._admit()
 
     def on_dialed(self, connected: bool) -> None:
         """Pass on the capacity that the end of a dial has freed."""
@@ -102,14 +103,20 @@ class Lanes:
     def _admit(self) -> None:
         lanes = self._lanes.values()
         while ready := [lane for lane in lanes if lane.waiters and lane.in_flight < lane.width]:
-            if self._capacity() <= self._admitted:
+            if not self._has_capacity():
                 return
-            lane = min(ready, key=_IN_FLIGHT)
+            lane = min(ready, key=lambda each: each.in_flight)
             turn, _ = lane.waiters.popitem(last=False)
             if not turn.cancelled():
-                lane.in_flight += 1
-                self._admitted += 1
-                turn.set_result(True)
+                self._grant(lane, turn)
+
+    def _has_capacity(self) -> bool:
+        return self._capacity() > self._admitted
+
+    def _grant(self, lane: _Lane, turn: asyncio.Future[bool]) -> None:
+        lane.in_flight += 1
+        self._admitted += 1
+        turn.set_result(True)
 
     def _start_timer(self) -> None:
         if self._timer is None:
