@@ -30,7 +30,7 @@ from kvraft.client.grant_hint import naming_grant
 from kvraft.client.lock import LOCKS
 from kvraft.client.lock_queue import queue_directory, remove_empty_directories
 from kvraft.client.model import KeyNode
-from kvraft.client.operations import KeyOperations
+from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import RETRY_PAUSE_S, check_ttl
 from kvraft.client.tree import parent_of
 from kvraft.client.watcher import resync_on_reconnect
@@ -123,16 +123,11 @@ class Period:
 
     async def _write_mark(self) -> bool:
         """Write our mark, unless the key holds another caller's running period."""
-        node = await self._read(self._key)
-        if self._is_running(node):
-            return False
-        if node is None:
-            await self._operations.create(self._key, self._mark, ttl=self._period_s)
-        else:
-            await self._operations.compare_and_swap(
-                self._key, self._mark, prev_index=node.modified_index, ttl=self._period_s
-            )
-        return True
+
+        def derive(value: str | None) -> str | None:
+            return self._mark if value in (None, self._mark) else None
+
+        return await rewrite(self._operations, self._key, derive, ttl=self._period_s) is not None
 
     def _is_running(self, node: KeyNode | None) -> bool:
         """Whether the node is the mark of another caller."""
