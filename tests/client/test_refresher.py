@@ -86,3 +86,13 @@ async def test_an_outage_delays_a_cancellation_only_briefly(recipe) -> None:
     keys.down, began_s = True, now()
     await cancel_repeatedly(holder)
     assert now() - began_s < RELEASE_TIMEOUT_S + 0.1
+
+
+async def test_a_lock_needs_a_task_only_from_its_first_refresh_until_its_release():
+    keys, tasks = FakeKeys(), len(asyncio.all_tasks())
+    for held_s, added in ((9, 0), (11, 1)):
+        async with Lock(keys, "x", ttl=30, clock=now):
+            await asyncio.sleep(held_s)
+            assert len(asyncio.all_tasks()) == tasks + added
+        await asyncio.sleep(5)
+        assert len(asyncio.all_tasks()) == tasks
