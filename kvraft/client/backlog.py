@@ -16,8 +16,8 @@ import random
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvraft.client.errors import KeyNotFound, NotADirectory
-from kvraft.client.job_record import JOBS, JobRecord, claim_in_force
+from kvraft.client.errors import KeyNotFound
+from kvraft.client.job_record import JOBS, JobRecord, check_directories, claim_in_force
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import Tree, parent_of
@@ -210,9 +210,7 @@ class Backlog:
                     self.offer(key)
                 for job in self._waiting_for.pop(key, ()):
                     self.offer(job)
-        for directory in (self._tree.root, self.jobs):
-            if directory in self._tree.files:
-                raise NotADirectory(104, "Not a directory", directory, change.index)
+        check_directories(self._tree.root, self._tree.files, change.index)
 
     def _offer_all(self) -> None:
         nodes = self._tree.files.values()

@@ -14,6 +14,7 @@ import json
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from kvraft.client.errors import NotADirectory
 from kvraft.client.model import KeyNode
 
 JOBS: Final = "/jobs"
@@ -87,3 +88,10 @@ def claim_in_force(job_key: str, record: JobRecord, files: Mapping[str, KeyNode]
         if (node := files.get(claim)) and (node.ttl or node.expiration):
             return claim
     return None
+
+
+def check_directories(directory: str, files: Mapping[str, KeyNode], index: int) -> None:
+    """Raise NotADirectory if one of `files`, read at `index`, is in the place of a directory."""
+    for key in (directory, directory + JOBS):
+        if key in files:
+            raise NotADirectory(104, "Not a directory", key, index)

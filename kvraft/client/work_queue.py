@@ -22,7 +22,6 @@ from kvraft.client.errors import (
     DidNotHappen,
     EtcdError,
     KeyNotFound,
-    NotADirectory,
     OutcomeUnknown,
 )
 from kvraft.client.held_lock import OutageWarnings
@@ -32,6 +31,7 @@ from kvraft.client.job_record import (
     MAX_JOB_BYTES,
     WORKER_LOST,
     JobRecord,
+    check_directories,
     claim_in_force,
     claim_key,
 )
@@ -260,9 +260,7 @@ class Queue[V = Any]:
         except KeyNotFound:
             return []
         files = {node.key: node for node in result.node.walk() if not node.dir}
-        for directory in (self.directory, self._jobs):
-            if directory in files:
-                raise NotADirectory(104, "Not a directory", directory, result.etcd_index)
+        check_directories(self.directory, files, result.etcd_index)
         jobs = []
         for node in files.values():
             if self._is_job_key(node.key):

@@ -19,6 +19,7 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 lazy from kvraft.client.client import Client
+lazy from kvraft.client.job_record import JOBS
 lazy from kvraft.client.work_queue import FailedJob, Queue, QueueStats
 lazy from kvraft_cli.context import Context
 
@@ -92,7 +93,7 @@ async def _require_queue(client: Client, directory: str) -> None:
         children = (await client.get(f"{directory}/", quorum=True)).node.nodes
     except KeyNotFound, NotADirectory:
         children = ()
-    if not any(child.dir and child.key == f"{directory}/jobs" for child in children):
+    if not any(child.dir and child.key == directory + JOBS for child in children):
         raise CommandFailed(f"no job has ever been put into {directory}; check the queue's name")
 
 
