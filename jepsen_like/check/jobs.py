@@ -106,21 +106,21 @@ def check_jobs(history: QueueHistory) -> list[str]:
 
 
 def check_order(history: QueueHistory, until_s: float) -> list[str]:
-    """Return the jobs that a lone worker has passed over before `until_s`."""
+    """Return the jobs that a lone worker has skipped before `until_s`."""
     return [
-        f"a lone worker has passed over the job {job}"
+        f"a lone worker has skipped the job {job}"
         for job, chances_s in _missed_chances(history, ())
         if chances_s[0] < until_s
     ]
 
 
 def check_lateness(history: QueueHistory, idle_s: Sequence[float], limit_s: float) -> list[str]:
-    """Return the jobs that workers still passed over `limit_s` after their turn, in calm times.
+    """Return the jobs that workers still skipped `limit_s` after their turn, in calm times.
 
     At each of the times `idle_s`, some worker had nothing to do.
     """
     return [
-        f"the job {job} was passed over for {late_s:.1f} s"
+        f"the job {job} was skipped for {late_s:.1f} s"
         for job, chances_s in _missed_chances(history, idle_s)
         if (late_s := chances_s[-1] - chances_s[0]) > limit_s
     ]

@@ -175,19 +175,19 @@ MUTANTS: Final = (
         "a crowded client never reads the queue again",
         "A client that has closed its watch sees no further jobs.",
         _never_read_again,
-        LayerRuns("jobs", "was passed over for"),
+        LayerRuns("jobs", "was skipped for"),
     ),
     define(
         "a crowded client first uses up its copy",
         "Retries and skipped jobs wait for the whole queue.",
         _read_only_when_used_up,
-        LayerRuns("jobs", "was passed over for"),
+        LayerRuns("jobs", "was skipped for"),
     ),
     define(
         "the newest job is taken first",
         "After reading the queue, a client begins at its end.",
         _newest_first,
-        LayerRuns("jobs", "a lone worker has passed over"),
+        LayerRuns("jobs", "a lone worker has skipped"),
     ),
     define(
         "a delayed job counts as waiting",

@@ -523,7 +523,7 @@ async def test_the_only_endpoint_is_not_reported_as_hung(client) -> None:
 
 
 @narrow
-async def test_an_unacceptable_response_is_passed_over(client) -> None:
+async def test_an_unacceptable_response_is_skipped(client) -> None:
     probe = read("/v2/keys/a")
     response = await client._call(probe, is_acceptable=lambda each: each.endpoint == C)
     assert response.endpoint == C

@@ -56,7 +56,7 @@ CALM_S: Final = 30.0
 PUT_INTERVAL_S: Final = 3.0
 # Clients close their watches only if about 60 jobs are free.
 BURST_JOBS: Final = 100
-# How long workers may pass over a job that is due.
+# How long workers may skip a job that is due.
 LATE_S: Final = 10.0
 # A worker that goes without a job for this long is idle.
 IDLE_S: Final = 2.0

@@ -66,7 +66,7 @@ def test_runs_on_time_pass() -> None:
 
 def test_a_lone_worker_may_pass_over_only_a_job_that_is_not_due() -> None:
     runs = run_of("b", 1), run_of("a", 3)
-    assert check_order(history_of(*runs), 9) == ["a lone worker has passed over the job a"]
+    assert check_order(history_of(*runs), 9) == ["a lone worker has skipped the job a"]
     assert check_order(history_of(*runs), 0.5) == []
     assert check_order(history_of(*runs, a=2), 9) == []
 
@@ -78,7 +78,7 @@ def test_a_job_must_not_return_late_beside_an_idle_worker(first: JobRun, due_s: 
     history = history_of(first, run_of("a", 30, 2))
     assert check_lateness(history, [2, due_s + 1, due_s + 11], 10) == []
     idle_s = [due_s + 1, due_s + 12]
-    assert check_lateness(history, idle_s, 10) == ["the job a was passed over for 11.0 s"]
+    assert check_lateness(history, idle_s, 10) == ["the job a was skipped for 11.0 s"]
     history.faults = [(1, 2)]
     assert check_lateness(history, idle_s, 10) == []
 
@@ -87,7 +87,7 @@ def test_lateness_counts_from_the_turn_of_a_job_in_strict_order() -> None:
     history = history_of(run_of("c", 1), run_of("d", 8), run_of("e", 15), run_of("a", 16))
     history.runs.append(run_of("b", 17))
     history.puts["b"] = JobPut(0)
-    assert check_lateness(history, [], 10) == ["the job a was passed over for 14.0 s"]
+    assert check_lateness(history, [], 10) == ["the job a was skipped for 14.0 s"]
 
 
 def test_a_job_is_not_late_while_all_workers_are_busy() -> None:
