@@ -6,6 +6,7 @@ imported, so that the other does not count as memory. FILE has values by key, or
 
 import importlib
 import json
+import os
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -20,6 +21,7 @@ lazy from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
 
 type Jobs = Mapping[str, Callable[[], object]]
 
+CACHE_FILE: Final = "cache.json"  # beside FILE
 SERVICES: Final = 20
 UNITS_PER_MACHINE: Final = 10
 # The options of the even and of the odd services.
@@ -46,12 +48,12 @@ def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
         with client.watch(root, recursive=True, after_index=index) as events:
             return sum(isinstance(e, kvraft.WatchEvent) for e in islice(events, len(values)))
 
-    def mapping() -> int:
-        with client.mapping(root) as shared:
+    def mapping(cache_file: str | None = None) -> int:
+        with client.mapping(root, cache_file=cache_file) as shared:
             return len(dict(shared.items()))
 
-    def mapping_changes() -> None:
-        with client.mapping(root) as shared, shared.changes() as changes:
+    def mapping_changes(cache_file: str | None = None) -> None:
+        with client.mapping(root, cache_file=cache_file) as shared, shared.changes() as changes:
             print(*shared, flush=True)
             for names in changes:
                 print(*names, sep="\n", flush=True)
@@ -65,6 +67,10 @@ def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
                 done += job.value == value
         return done
 
+    def delayed_puts() -> int:
+        jobs = client.queue(root[1:])
+        return len({jobs.put(value, delay_s=3600) for value in values.values()})
+
     return {
         "get": lambda: sum(client.get(f"{root}/{k}").value == v for k, v in values.items()),
         "set": lambda: sum(client.set(f"{root}/{k}", v).value == v for k, v in values.items()),
@@ -73,7 +79,10 @@ def kvraft_jobs(url: str, root: str, values: dict[str, str]) -> Jobs:
         "backlog": backlog,
         "mapping": mapping,
         "mapping_changes": mapping_changes,
+        "cached_mapping": lambda: mapping(CACHE_FILE),
+        "cached_changes": lambda: mapping_changes(CACHE_FILE),
         "queue": queue,
+        "delayed_puts": delayed_puts,
     }
 
 
@@ -118,6 +127,7 @@ def main(side: str, name: str, url: str, root: str, file: str) -> None:
     sides = {"kvraft": kvraft_jobs, "python-etcd": python_etcd_jobs}
     jobs = scheduler_jobs if name == "plan" else sides[side]
     job = jobs(url, root, json.loads(Path(file).read_bytes()))[name]
+    os.chdir(Path(file).parent)
     began_s = time.process_time()
     print(job(), time.process_time() - began_s)
 

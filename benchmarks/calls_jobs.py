@@ -14,6 +14,8 @@ from urllib.parse import urlencode, urlsplit
 from benchmarks.calls_bench import OURS, ROOT, WORDS, Bench, check, wait_for
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import FORM, LOCALHOST, Member, Observer, Proxy, call, free_ports
+from kvraft.client.job_record import JOBS, JobRecord
+from kvraft.client.lock import LOCKS
 from kvraft.layers.fleet import records, unit_file
 from kvraft.layers.fleet.model import Machine, UnitState
 
@@ -203,6 +205,47 @@ def list_names(b: Bench, kind: str) -> None:
     check(text.count(f"{kind}-") == {"user": b.size.number, "role": ROLES}[kind], "all names")
 
 
+def add_locks(b: Bench, member: Member) -> None:
+    """The keys of other locks' holders."""
+    send(member.client_url, writes(LOCKS, {f"job-{n}/1": "host" for n in range(b.size.number)}))
+
+
+def lock(b: Bench, *options: str) -> None:
+    member, words = b.member(add_locks), (b.new_key()[1:], "--", "echo", "held")
+    if b.side == OURS:
+        text = b.run(*ctl(b, member), "lock", *options, *words)
+    else:
+        text = b.run("etcdctl", f"--endpoints={member.client_url}", "lock", *words, api=3)
+    check(text == "held\n", "the command's output")
+
+
+def once_per(b: Bench) -> None:
+    lock(b, "--once-per=1h")
+
+
+def top(b: Bench) -> None:
+    check("leader" in b.run(*ctl(b, stored(b)), "top", "--once", "--interval=100ms"), "the leader")
+
+
+def failed_queue(b: Bench, *words: str) -> str:
+    """Run `kvraftctl queue` on a new queue, all of whose jobs have failed."""
+    jobs = {name: JobRecord(value, 5, True, "Error").text() for name, value in flat(b).items()}
+    b.fill(b.member(), (root := b.new_key()) + JOBS, jobs)
+    return b.run(*ctl(b, b.member()), "queue", *words, root)
+
+
+def queue_stats(b: Bench) -> None:
+    check(json.loads(failed_queue(b, "stats", "--json"))["failed"] == b.size.number, "all jobs")
+
+
+def queue_failed(b: Bench) -> None:
+    check(failed_queue(b, "failed").count("Error") == b.size.number, "all jobs")
+
+
+def queue_requeue(b: Bench) -> None:
+    check(failed_queue(b, "requeue", "--all").count(JOBS) == b.size.number, "all jobs")
+
+
 # --- the Python client ------------------------------------------------------------------
 
 
@@ -225,9 +268,9 @@ def client_backlog(b: Bench) -> None:
     python(b, "backlog", b.member().client_url, root)
 
 
-def client_mapping(b: Bench) -> None:
+def client_mapping(b: Bench, job: str) -> None:
     b.fill(b.member(), root := b.new_key(), flat(b))
-    python(b, "mapping", b.member().client_url, root)
+    python(b, job, b.member().client_url, root)
 
 
 def client_follows(b: Bench, job: str) -> None:
