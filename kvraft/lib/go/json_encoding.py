@@ -23,8 +23,6 @@ PLACEHOLDER: Final = b"\0"
 # Up to this length, `escape` first checks with `_MARK_SPECIAL` whether a text needs any escaping.
 # For longer texts, that check saves no time.
 _SHORT_BYTES: Final = 256
-_BACKSPACE: Final = ord("\b")
-_FORM_FEED: Final = ord("\f")
 # Maps every byte that may need escaping to another byte. Translating a string without such bytes
 # returns the same object, and is several times faster than any search.
 _MARK_SPECIAL: Final = bytes(
@@ -33,28 +31,32 @@ _MARK_SPECIAL: Final = bytes(
 
 
 def escape(text: bytes) -> bytes:
-    """Escape a string for JSON, without the quotes: msgspec's output, with Go's differences."""
+    """Escape a string for JSON, without the quotes."""
     if len(text) <= _SHORT_BYTES and text.translate(_MARK_SPECIAL) is text:
         return text
     try:
         decoded = text.decode()
-        escaped = msgspec.json.encode(decoded)
+        escaped = _escape_ascii(decoded)
     except UnicodeDecodeError:
         # Latin-1 carries each byte through msgspec, which accepts only valid text.
-        escaped = msgspec.json.encode(text.decode("latin-1")).decode().encode("latin-1")
+        escaped = _escape_ascii(text.decode("latin-1")).decode().encode("latin-1")
         # Each undecodable byte becomes a lone surrogate, which the encoder replaces with a `?`.
         decoded = escaped.replace(b"?", PLACEHOLDER).decode("utf-8", "surrogateescape")
         escaped = decoded.encode("utf-8", "replace").replace(b"?", b"\\ufffd")
         escaped = escaped.replace(PLACEHOLDER, b"?")
+    if "\u2028" in decoded or "\u2029" in decoded:
+        escaped = escaped.replace(b"\xe2\x80\xa8", b"\\u2028").replace(b"\xe2\x80\xa9", b"\\u2029")
+    return escaped
 
-    if _BACKSPACE in text or _FORM_FEED in text:
+
+def _escape_ascii(text: str) -> bytes:
+    """Escape the ASCII characters with msgspec, and correct its differences from Go."""
+    escaped = msgspec.json.encode(text)[1:-1]
+    if "\b" in text or "\f" in text:
         # Hide the escaped backslashes, because a `b` or an `f` may follow them.
         escaped = escaped.replace(b"\\\\", PLACEHOLDER).replace(b"\\b", b"\\u0008")
         escaped = escaped.replace(b"\\f", b"\\u000c").replace(PLACEHOLDER, b"\\\\")
-    if "\u2028" in decoded or "\u2029" in decoded:
-        escaped = escaped.replace(b"\xe2\x80\xa8", b"\\u2028").replace(b"\xe2\x80\xa9", b"\\u2029")
-    escaped = escaped[1:-1].replace(b"&", b"\\u0026")
-    return escaped.replace(b"<", b"\\u003c").replace(b">", b"\\u003e")
+    return escaped.replace(b"&", b"\\u0026").replace(b"<", b"\\u003c").replace(b">", b"\\u003e")
 
 
 def fill_in_slices(
