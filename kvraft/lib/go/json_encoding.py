@@ -12,10 +12,8 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-import msgspec
-
 # `fill_in_slices` escapes about this much at a time, so that other work can run in between. A slice
-# takes 0.2 ms for JSON text and 3 ms for random bytes.
+# takes 0.1 ms for JSON text and 4 ms for random bytes.
 ESCAPE_SLICE_BYTES: Final = 64 << 10
 # This byte never occurs in encoded JSON, so it can mark the places where text is inserted later.
 PLACEHOLDER: Final = b"\0"
@@ -51,6 +49,8 @@ def escape(text: bytes) -> bytes:
 
 def _escape_ascii(text: str) -> bytes:
     """Escape the ASCII characters with msgspec, and correct its differences from Go."""
+    import msgspec  # imported late: that takes 8 ms, and most commands escape nothing
+
     escaped = msgspec.json.encode(text)[1:-1]
     if "\b" in text or "\f" in text:
         # Hide the escaped backslashes, because a `b` or an `f` may follow them.

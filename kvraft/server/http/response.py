@@ -7,6 +7,9 @@ guessed from the body, Connection and Transfer-Encoding.
 from http import HTTPStatus
 from typing import Final
 
+# `escape` imports this on first use. A server loads it now, before an upgrade can replace it.
+import msgspec  # noqa: F401
+
 from kvraft.lib.go.json_encoding import escape
 
 JSON: Final = b"Content-Type: application/json\r\n"

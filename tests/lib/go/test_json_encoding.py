@@ -2,6 +2,8 @@
 
 import random
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -66,3 +68,12 @@ def test_slices_never_split_a_character(slice_bytes):
         pieces = list(fill_in_slices(template % (PLACEHOLDER, PLACEHOLDER), texts, slice_bytes))
         assert b"".join(pieces) == template % tuple(map(escape, texts))
         assert all(0 < len(piece) <= 6 * (slice_bytes + 3) + len(template) for piece in pieces)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("module", "loads"), [("core.store.store", False), ("server.http.port", True)]
+)
+def test_only_servers_load_msgspec_at_their_start(module, loads):
+    code = f"import sys, kvraft.{module}; print('msgspec' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == f"{loads}\n"
