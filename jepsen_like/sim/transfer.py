@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain, islice
 
-from jepsen_like.base import MILLISECOND_NS
+from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim.net import PACKET_BYTES
 from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
@@ -142,14 +142,17 @@ class _Transfer:
         else:
             self._deliver_chunk(chunk)
 
-    def _send_packets(self, chunk: bytes, unsent_bytes: int) -> None:
+    def _send_packets(self, chunk: bytes, unsent_bytes: int, queued_ns: int = 0) -> None:
         if not self._is_connected():
             self._abort()
+        elif queued_ns:
+            # A congested link can hold a packet for minutes, and a broken connection ends sooner.
+            step_ns = min(queued_ns, SECOND_NS)
+            rest = partial(self._send_packets, chunk, unsent_bytes, queued_ns - step_ns)
+            self._world.after(step_ns, rest)
         elif unsent_bytes > 0:
             packet_ns = self._network.transmit_ns(self._link, min(unsent_bytes, PACKET_BYTES))
-            self._world.after(
-                packet_ns, partial(self._send_packets, chunk, unsent_bytes - PACKET_BYTES)
-            )
+            self._send_packets(chunk, unsent_bytes - PACKET_BYTES, packet_ns)
         else:
             self._deliver_chunk(chunk)
 
