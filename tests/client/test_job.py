@@ -4,6 +4,7 @@ import asyncio
 import sys
 from unittest import mock
 
+import pydantic
 import pytest
 
 from kvraft import SyncClient
@@ -103,3 +104,23 @@ def test_assertion_of_an_application_fails_only_the_job(queue, monkeypatch):
     with queue.take() as job:
         assert job.value == "y"
     assert queue.stats().failed == 2
+
+
+@VIRTUAL
+@pytest.mark.parametrize("attempts", [1, 2])
+async def test_a_failure_is_logged_and_stored_without_the_values_that_pydantic_quotes(
+    caplog, attempts
+):
+    class Login(pydantic.BaseModel):
+        user: str
+
+    queue = FakeKeys().queue("logins", attempts=attempts, retry_delay_s=0)
+    await queue.put({"password": "swordfish"})
+    for _ in range(attempts):
+        async with queue.take() as job, asyncio.TaskGroup():
+            Login.model_validate(job.value)
+    (failed,) = await queue.failed()
+    for text in (caplog.text, failed.error, failed.traceback):
+        assert "Field required" in text
+        assert "swordfish" not in text
+    assert "Login.model_validate(job.value)" in caplog.text
