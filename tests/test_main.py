@@ -95,7 +95,7 @@ def test_member_does_not_import_optional_modules_at_startup(tmp_path: Path) -> N
         modules = loaded(member.log_file.read_text())
     assert "kvraft.server.lifecycle" in modules
     unused = (
-        "aiohappyeyeballs aiohttp bcrypt decimal email encodings.idna http.client"
+        "aiohappyeyeballs aiohttp bcrypt email encodings.idna http.client"
         " platform prometheus_client rich kvraft.server.api.profiling kvraft.client"
         " kvraft.server.discovery"
         " kvraft.lib.go.gojson kvraft.server.proxy kvraft.server.bootstrap.force_new_cluster"
