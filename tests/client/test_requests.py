@@ -1,5 +1,6 @@
 """How requests encode keys, values and parameters."""
 
+from enum import Enum
 from functools import partial
 from itertools import product
 from urllib.parse import parse_qs, quote, unquote_to_bytes, urlsplit
@@ -43,6 +44,11 @@ def test_every_short_key_is_cleaned_and_quoted() -> None:
                 requests.key_target(key)
         else:
             assert requests.key_target(key) == "/v2/keys" + quote(requests.clean_key(key))
+
+
+def test_an_enum_names_the_key_of_its_value() -> None:
+    color = Enum("Keys", {"COLOR": "/color"}, type=str).COLOR
+    assert requests.get(color, quorum=True).target == "/v2/keys/color?quorum=true"
 
 
 @pytest.mark.ci
