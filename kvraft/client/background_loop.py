@@ -130,6 +130,13 @@ class BackgroundLoop:
             with suppress(RuntimeError):
                 self._loop_threads[0][0].call_soon_threadsafe(callback)
 
+    def _cancel(self, task: asyncio.Task[None]) -> None:
+        # An interrupted caller's next call must find its last one cancelled.
+        if self._in_loop_thread():
+            task.cancel()
+        else:
+            self._call_soon(task.cancel)
+
     def _start(self) -> None:
         self._pid = os.getpid()
         ready: Future[None] = Future()
@@ -187,7 +194,7 @@ class BackgroundLoop:
         assert task is not None
         running = True
         # Not `future.cancelled()`: it takes the future's lock, which the woken caller may hold.
-        future.add_done_callback(lambda _: self._call_soon(task.cancel) if running else None)
+        future.add_done_callback(lambda _: self._cancel(task) if running else None)
         deliver: Callable[[], object]
         try:
             outcome = function()

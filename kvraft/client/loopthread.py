@@ -34,6 +34,7 @@ from typing import (
 )
 
 from kvraft.client.background_loop import BackgroundLoop
+from kvraft.lib.system.loops import wait_until_done
 
 _END = sentinel("_END")
 
@@ -178,6 +179,8 @@ class Iteration[T]:
         return not (ended or self._portal.closed or self._portal._loop.forked)
 
     async def _fetch_next(self, timeout_s: float | None) -> T | _END:
+        if self._fetch_task is not None and self._fetch_task.cancelling():
+            await wait_until_done(self._fetch_task)  # its caller was interrupted
         if self._fetch_task is not None:
             raise RuntimeError("another thread is already waiting for the next item")
         if self._is_open():
@@ -204,7 +207,7 @@ class Iteration[T]:
         task = self._fetch_task
         if task is not None:
             task.cancel()
-            await asyncio.wait((task,))
+            await wait_until_done(task)
         close = getattr(self._iterator, "aclose", None)
         if close is not None:
             await close()

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
+from kvraft.client import background_loop
 from kvraft.client.loopthread import Portal
 from tests.client.conftest import raised_in_fork
 
@@ -150,6 +151,35 @@ def test_ctrl_c_cancels_the_call(portal: Portal) -> None:
     assert cancelled.wait(5)
     timer.join()
     assert portal.call(add, 1, b=2) == 3
+
+
+def test_an_iteration_continues_right_after_ctrl_c(portal: Portal, monkeypatch) -> None:
+    items, retried = asyncio.Queue(), threading.Event()
+
+    class Items:
+        def __anext__(self):
+            return items.get()
+
+    def interrupt(future, submit) -> None:
+        submit()
+        # The loop then gets the cancellation and the next call together.
+        portal._loop._call_soon(retried.wait)
+        monkeypatch.setattr(background_loop, "submit_and_wait", retry)
+        raise KeyboardInterrupt
+
+    def retry(future, submit) -> None:
+        monkeypatch.undo()
+        background_loop.submit_and_wait(future, lambda: (submit(), retried.set()))
+
+    iteration = portal.iterate(Items())
+    portal.call(int)
+    monkeypatch.setattr(background_loop, "submit_and_wait", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        iteration.next()
+    with pytest.raises(TimeoutError):
+        iteration.next(timeout_s=0)
+    portal.call(items.put_nowait, 7)
+    assert iteration.next() == 7
 
 
 @pytest.mark.ci
