@@ -97,6 +97,7 @@ class Election(LockBase):
         """Yield the current leader, and then each new one; None while there is no leader.
 
         Leaders that came and went during an outage may be skipped, but never the latest.
+        This is a generator, so a cancelled wait ends it, as after a timeout. Call it again then.
         """
         async with aclosing(LeaderChanges(self)) as leaders:
             async for leader in leaders:
