@@ -205,7 +205,7 @@ def read_console(stdin: TextIO, on_line: Callable[[str], None], on_eof: Callable
 
 
 async def wait_until_done(*futures: asyncio.Future[Any], timeout_s: float | None = None) -> None:
-    """Wait until one of the futures is done, as `asyncio.wait` does, at a third of its cost.
+    """Wait until one of the futures is done, as `asyncio.wait` does, but more cheaply.
 
     That function also leaves reference cycles if the waiting task is cancelled (gh-152569).
     """

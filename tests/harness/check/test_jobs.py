@@ -64,7 +64,7 @@ def test_runs_on_time_pass() -> None:
     assert check_jobs(history_of(*runs, run_of("a", 20, 4), a=3)) == []
 
 
-def test_a_lone_worker_may_pass_over_only_a_job_that_is_not_due() -> None:
+def test_a_lone_worker_may_skip_only_a_job_that_is_not_due() -> None:
     runs = run_of("b", 1), run_of("a", 3)
     assert check_order(history_of(*runs), 9) == ["a lone worker has skipped the job a"]
     assert check_order(history_of(*runs), 0.5) == []
