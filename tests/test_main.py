@@ -105,6 +105,17 @@ def test_member_does_not_import_optional_modules_at_startup(tmp_path: Path) -> N
 
 
 @pytest.mark.ci
+def test_member_imports_at_startup_what_a_snapshot_and_its_end_need(tmp_path: Path) -> None:
+    """An import on the event loop would wait for a disk that is busy with the snapshot's file."""
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        (member,) = cluster.members
+        member.environment, member.extra_flags = TRACE_IMPORTS, ("--enable-v3",)
+        cluster.start()
+        modules = loaded(member.log_file.read_text())
+    assert modules >= {"kvraft.core.storage.etcd_snapshot", "kvraft.lib.system.heap", "ctypes"}
+
+
+@pytest.mark.ci
 def test_backup_and_restore_import_only_the_modules_that_they_use(tmp_path: Path) -> None:
     def modules_of(*words: str | Path) -> set[str]:
         command, environment = (*KVRAFT, *words), os.environ | TRACE_IMPORTS

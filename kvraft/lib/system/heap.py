@@ -12,11 +12,11 @@ Other allocators, such as musl's, take no blocks from that heap, so nothing happ
 pools for objects of up to 512 bytes are out of reach.
 """
 
-import ctypes
 import mmap
 from collections.abc import Iterator
 from functools import cache
 from typing import Final
+lazy import ctypes  # Python may be built without it
 
 MAX_BLOCK_PAGES: Final = 256  # discarding 1 MiB takes 0.1 ms
 # This is the index of `start_brk` in /proc/self/stat, counted from after the command's name.

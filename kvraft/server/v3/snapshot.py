@@ -11,6 +11,7 @@ from typing import Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import finish
+from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
 from kvraft.core.store.machine import MachineNotSaved
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.lib.program.logs import logger
@@ -19,7 +20,6 @@ from kvraft.server.v3.administrators import authorize_administrator
 from kvraft.server.v3.backend import message_prefix
 from kvraft.server.v3.messages import SnapshotResponse
 lazy from kvraft.core.mvcc.messages import EmptyRequest
-lazy from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
 lazy from kvraft.server.v3.call import Call, RequestStream
 lazy from kvraft.server.v3.member_backend import MemberBackend
 
