@@ -6,7 +6,6 @@ that a start would reach, and entries are interpreted in only one place.
 
 import random
 from collections.abc import Iterable, Iterator
-from hashlib import sha256
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -17,7 +16,6 @@ from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import Replica, ReplicaSettings
 from kvraft.core.store.node import Directory
 from kvraft.core.store.request import Request, decode_request, op_of
-from kvraft.core.store.snapshot import APP_STATE_CHUNK, PAUSE_CHUNK, kind_of
 from kvraft.core.store.store import Store
 from kvraft.errors import StorageError
 from kvraft.lib.clock import ManualClock
@@ -166,16 +164,6 @@ def committed_index(recovered: Recovered, store: Store, log_reader: LogReader | 
             if entry.kind == EntryKind.CONFIG:
                 break
     return commit
-
-
-def digest_of(chunks: Iterable[bytes]) -> bytes:
-    """Hash the verified chunks of a snapshot, as `Store.digest` hashes its store."""
-    digest = sha256()
-    for chunk in chunks:
-        # The application's bytes may differ between equal members.
-        if chunk != PAUSE_CHUNK and kind_of(chunk) != APP_STATE_CHUNK:
-            digest.update(chunk)
-    return digest.digest()
 
 
 def summarize_store(store: Store, digest: bytes | None = None) -> StoreSummary:

@@ -15,6 +15,7 @@ import random
 import re
 import struct
 import sys
+import threading
 
 import bcrypt
 import pytest
@@ -209,6 +210,30 @@ def test_corruption_is_rejected_with_file_and_offset(run, tmp_path, large, reaso
     assert done.code == 1
     assert re.search(rf"{source}: .*{reason}.* \(at byte \d+\)", done.err), done.err
     assert not (tmp_path / "new").exists()
+
+
+def test_a_checksum_mismatch_is_reported_instead_of_its_effects(run, tmp_path, large):
+    _, leaf = pages_of(large)
+    (source := tmp_path / "db").write_bytes(patched(with_hash(large), leaf + 10, "<H", 65535))
+    done = run("restore", source, "--data-dir", tmp_path / "new")
+    assert done.code == 1
+    assert "checksum mismatch" in done.err
+    assert "do not fit" not in done.err
+
+
+def test_an_interrupt_ends_the_check_of_the_checksum(tmp_path, large, monkeypatch):
+    monkeypatch.setattr(etcd_database, "_BATCH_BYTES", PAGE)
+    (source := tmp_path / "db").write_bytes(with_hash(large))
+    shown, threads = [], set(threading.enumerate())
+
+    def interrupt(text):
+        shown.append(text)
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        etcd_database.read(source, interrupt)
+    assert [text.split()[0] for text in shown] == ["reading"]
+    assert set(threading.enumerate()) <= threads
 
 
 def test_one_corrupt_meta_page_is_reported(run, tmp_path, large):
