@@ -65,7 +65,9 @@ def test_an_expanded_lease_can_be_collapsed(browser, cluster):
     press(browser, "and 2 others")
     shows(browser, "td a", *"abcde")
     press(browser, "Show fewer")
-    shows(browser, "td a, td button:focus", *"abc", "and 2 others")
+    shows(browser, "td a, td button", *"abc", "and 2 others")
+    # `:focus` would also depend on whether the browser's window is active.
+    assert browser.run("return document.activeElement.textContent") == "and 2 others"
 
 
 @with_v3
