@@ -6,10 +6,7 @@ is valid input for a member; corruption raises Corrupt with its offset.
 """
 
 import hashlib
-import os
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from pathlib import Path
@@ -139,16 +136,15 @@ class _Loader:
 
     def load(self) -> Database:
         self._check_buckets()
-        with self._checking_hash() as has_checksum:
-            attempts = (self._read_all() for _ in range(_MAX_ATTEMPTS))
-            database = next(filter(None, attempts), None)
-        if database is None:
-            raise self._busy()
-        database.has_checksum = has_checksum
-        database.has_invalid_meta = self._reader.has_invalid_meta
-        if EXTRA_BUCKET in self._reader.buckets:
-            self._read_extra_bucket(database)
-        return database
+        has_checksum = self._check_hash()
+        for _ in range(_MAX_ATTEMPTS):
+            if database := self._read_all():
+                database.has_checksum = has_checksum
+                database.has_invalid_meta = self._reader.has_invalid_meta
+                if EXTRA_BUCKET in self._reader.buckets:
+                    self._read_extra_bucket(database)
+                return database
+        raise self._busy()
 
     def _read_extra_bucket(self, database: Database) -> None:
         self._progress(f"reading {self._path.name}: the v2 data")
@@ -167,43 +163,23 @@ class _Loader:
             offset = self._reader.meta.root_page * self._reader.meta.page_bytes
             raise FormatError(offset, f"etcd's bucket {missing[0].decode()!r} is missing")
 
-    @contextmanager
-    def _checking_hash(self) -> Iterator[bool]:
-        """Verify the SHA-256 that follows the pages, while the block runs; False if there is none.
-
-        A mismatch replaces the block's own error, because it is the cause of that.
-        """
-        descriptor, digest = self._file.fileno(), hashlib.sha256()
-        size = self._file.seek(0, 2)
+    def _check_hash(self) -> bool:
+        """Verify the SHA-256 that follows the pages; False if there is none."""
+        file, digest = self._file, hashlib.sha256()
+        size = file.seek(0, 2)
         extra = size % self._reader.meta.page_bytes
         if not extra:
-            yield False
-            return
+            return False
         end = size - extra
         if extra != _HASH_BYTES:
             raise FormatError(end, f"the file ends with {extra} bytes that are not a SHA-256")
-
-        def add(offset: int) -> int:
-            digest.update(os.pread(descriptor, min(_BATCH_BYTES, end - offset), offset))
-            return offset
-
-        def verify(offsets: Iterator[int]) -> None:
-            for offset in offsets:
-                self._progress(f"checking {self._path.name}: {offset // _MIB} of {end // _MIB} MiB")
-            if os.pread(descriptor, _HASH_BYTES, end) != digest.digest():
-                raise FormatError(end, "checksum mismatch: the SHA-256 is not that of the content")
-
-        hasher = ThreadPoolExecutor(max_workers=1)
-        try:
-            hashed = hasher.map(add, range(0, end, _BATCH_BYTES))
-            try:
-                yield True
-            except Exception:
-                verify(hashed)
-                raise
-            verify(hashed)
-        finally:
-            hasher.shutdown(cancel_futures=True)
+        file.seek(0)
+        for offset in range(0, end, _BATCH_BYTES):
+            self._progress(f"checking {self._path.name}: {offset // _MIB} of {end // _MIB} MiB")
+            digest.update(file.read(min(_BATCH_BYTES, end - offset)))
+        if file.read(_HASH_BYTES) != digest.digest():
+            raise FormatError(end, "checksum mismatch: the SHA-256 is not that of the content")
+        return True
 
     def _read_all(self) -> Database | None:
         """Return None if etcd has compacted meanwhile."""

@@ -15,7 +15,6 @@ import random
 import re
 import struct
 import sys
-import threading
 
 import bcrypt
 import pytest
@@ -219,21 +218,6 @@ def test_a_checksum_mismatch_is_reported_instead_of_its_effects(run, tmp_path, l
     assert done.code == 1
     assert "checksum mismatch" in done.err
     assert "do not fit" not in done.err
-
-
-def test_an_interrupt_ends_the_check_of_the_checksum(tmp_path, large, monkeypatch):
-    monkeypatch.setattr(etcd_database, "_BATCH_BYTES", PAGE)
-    (source := tmp_path / "db").write_bytes(with_hash(large))
-    shown, threads = [], set(threading.enumerate())
-
-    def interrupt(text):
-        shown.append(text)
-        raise KeyboardInterrupt
-
-    with pytest.raises(KeyboardInterrupt):
-        etcd_database.read(source, interrupt)
-    assert [text.split()[0] for text in shown] == ["reading"]
-    assert set(threading.enumerate()) <= threads
 
 
 def test_one_corrupt_meta_page_is_reported(run, tmp_path, large):
