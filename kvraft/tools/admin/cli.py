@@ -156,13 +156,15 @@ def run_reporting_errors(run: Callable[[], int]) -> int:
         code = run()
         sys.stdout.flush()
         return code
+    except MemoryError:
+        # The other handlers and `fail` may resolve a lazy import, which needs memory.
+        sys.stderr.write("kvraft: out of memory: raise the memory limit of this command\n")
+        return 1
     except (KvraftError, CorruptSnapshot) as error:
         return fail(with_read_only_advice(str(error)))
     except OSError as error:
         reason = with_read_only_advice(error.strerror or str(error))
         return fail(f"{error.filename or ''}: {reason}".lstrip(": "))
-    except MemoryError:
-        return fail("out of memory: raise the memory limit of this command")
     except KeyboardInterrupt:
         return fail("interrupted")
     finally:
